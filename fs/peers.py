@@ -36,15 +36,22 @@ class NfsClient(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """`clients`: those of NFS, by the name that they give themselves. `names`: see `fs/names/subjects.py`."""
+    """`clients`: those of NFS, by the name that they give themselves. `names`: see `fs/names/subjects.py`.
+
+    `stalled` has the hosts that do not acknowledge nfsd's replies, and when each was last heard, in Unix time.
+    `clock_ms` is the wall clock minus the clock of the TCP timestamps (`fs/nfs/relay/echoes.py`)."""
 
     peers: frozenset[TcpPeer] = frozenset()
     clients: Mapping[bytes, NfsClient] = {}
     names: Mapping[str, tuple[str, ...]] = {}
+    stalled: Mapping[str, float] = {}
+    clock_ms: int | None = None
 
     def like(self, other: Seen) -> bool:
         """Is it not worth a write? How much a client has open changes all the time, and matters roughly."""
-        return (self.peers, self.names) == (other.peers, other.names) and self._roughly() == other._roughly()
+        same = (self.peers, self.names, self.stalled.keys()) == (other.peers, other.names, other.stalled.keys())
+        is_stepped = abs((self.clock_ms or 0) - (other.clock_ms or 0)) > 1
+        return same and not is_stepped and self._roughly() == other._roughly()
 
     def _roughly(self) -> dict[bytes, tuple[str, int, int]]:
         each = self.clients.items()
@@ -55,6 +62,7 @@ _ESTABLISHED = "01"
 _VERSION = 1
 PEERS_MAX = 4096
 """More tickles would be a flood; the other clients find out by their own retransmissions."""
+_STALLED_MAX = 64
 BYTES_MAX = 1 << 20
 _ROOM_BYTES = 250 << 10
 """Of one copy beside the label (`fs/kernel/record.py`). NFS clients get what the connections leave, which is enough for
@@ -112,14 +120,17 @@ def encode(seen: Seen, reserved_bytes: int = 0) -> bytes:
     kept = sorted(seen.peers)[: PEERS_MAX * room_bytes // _ROOM_BYTES]
     rows = [peer[:2] if peer.served == NFS_PORT else peer for peer in kept]
     names = _fitting_names(seen, (room_bytes - len(json.dumps(rows))) // 2)
-    clients, left = [], room_bytes - len(json.dumps(rows)) - len(json.dumps(names))
+    stalled = dict(sorted(seen.stalled.items())[:_STALLED_MAX])
+    clients, left = [], room_bytes - sum(len(json.dumps(part)) for part in (rows, names, stalled))
     for name, known in sorted(seen.clients.items(), key=lambda item: (-item[1].locks, -item[1].opens, item[0])):
         row = [name.decode("latin-1"), *known]
         left -= len(json.dumps(row)) + 2
         if left < 0:
             break
         clients.append(row)
-    record = {"version": _VERSION, "peers": rows, "clients": clients} | ({"names": names} if names else {})
+    record = {"version": _VERSION, "peers": rows, "clients": clients}
+    optional = {"names": names, "stalled": stalled, "clock_ms": seen.clock_ms}
+    record |= {key: value for key, value in optional.items() if value}
     return (json.dumps(record) + "\n").encode()
 
 
@@ -146,8 +157,10 @@ def decode(data: bytes) -> Seen:
             return Seen()
         peers = frozenset(_checked(*row) for row in found["peers"][:PEERS_MAX])
         names = {subject: tuple(map(str, fact)) for subject, fact in found.get("names", {}).items()}
-        return Seen(peers, dict(_client(*row) for row in found.get("clients", ())), names)
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        stalled = {host: float(heard_s) for host, heard_s in found.get("stalled", {}).items()}
+        clock_ms = int(found["clock_ms"]) if "clock_ms" in found else None
+        return Seen(peers, dict(_client(*row) for row in found.get("clients", ())), names, stalled, clock_ms)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, OverflowError):
         return Seen()
 
 

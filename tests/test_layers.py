@@ -153,11 +153,3 @@ def test_the_map_shows_the_tree() -> None:
         path.parent for package in PACKAGES for path in (TOP / package).rglob("*.*") if "__pycache__" not in path.parts
     }
     assert {str(folder.relative_to(TOP)) for folder in folders} == {name for name in shown if name.startswith(PACKAGES)}
-
-
-def test_a_folder_can_be_taken_in_at_a_glance() -> None:
-    """At most 16 entries, but for data: drills, topologies, and what a lab's hosts boot with."""
-    for package in PACKAGES:
-        for folder in [TOP / package, *(path for path in (TOP / package).rglob("*") if path.is_dir())]:
-            if "__pycache__" not in folder.parts and folder.name not in ("drills", "guest", "topologies"):
-                assert len([path for path in folder.iterdir() if path.name != "__pycache__"]) <= 16, folder

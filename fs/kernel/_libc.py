@@ -30,7 +30,8 @@ _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s39
 _READ_BYTES = 16 << 10
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_READ, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 1, 4, 23, 24, 38
 _CAPABILITY_VERSION = 0x20080522
-_SO_ATTACH_FILTER = 26
+_SO_ATTACH_FILTER, SO_ATTACH_REUSEPORT_CBPF = 26, 51
+_AT_EMPTY_PATH, _HANDLE_BYTES_MAX = 0x1000, 128
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
@@ -120,6 +121,14 @@ def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
     fd = int(_libc.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
     _check(min(fd, 0))
     return fd
+
+
+def handle_of(file: int) -> tuple[int, bytes]:
+    """Returns what `open_by_handle` needs."""
+    found = ctypes.create_string_buffer(struct.pack("=I", _HANDLE_BYTES_MAX), 8 + _HANDLE_BYTES_MAX)
+    _check(_libc.name_to_handle_at(file, b"", found, ctypes.byref(ctypes.c_int()), _AT_EMPTY_PATH))
+    length, kind = struct.unpack_from("=Ii", found)
+    return kind, found.raw[8 : 8 + length]
 
 
 def inotify_init() -> int:
@@ -214,10 +223,12 @@ def reread_text(file: FileIO) -> str:
     return os.fsdecode(os.pread(file.fileno(), _READ_BYTES, 0))
 
 
-def attach_filter(receiver: socket.socket, program: list[tuple[int, int, int, int]]) -> None:
+def attach_filter(
+    receiver: socket.socket, program: list[tuple[int, int, int, int]], option: int = _SO_ATTACH_FILTER
+) -> None:
     """Replaces the socket's filter by these instructions of classic BPF."""
     code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *instruction) for instruction in program))
-    receiver.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program), ctypes.addressof(code)))
+    receiver.setsockopt(socket.SOL_SOCKET, option, struct.pack("HP", len(program), ctypes.addressof(code)))
 
 
 class Descriptor:

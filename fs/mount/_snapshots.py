@@ -6,10 +6,12 @@ import contextlib
 import os
 import signal
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, NotPossible
 from fs.kernel import _device, _libc, mountinfo
+from fs.kernel._mode_loans import without_loans
 from fs.kernel._tools import run
 from fs.model import VolumeSpec
 from fs.mount import snapshots, superblock
@@ -70,8 +72,15 @@ class Snapshots:
         if not extents:
             raise NotPossible(self._spec.name, *_no_space(group, keep))
         self._remove(gone)
-        self._change(self._stack.make_snapshot(name, extents))
+        with self._true_modes():
+            self._change(self._stack.make_snapshot(name, extents))
         return name, gone
+
+    @contextlib.contextmanager
+    def _true_modes(self) -> Iterator[None]:
+        """No snapshot may record a permission that is lent for a reclaim."""
+        with _libc.Descriptor(os.open(SRV / self._spec.name, os.O_RDONLY | os.O_CLOEXEC)) as root, without_loans(root):
+            yield
 
     def remove(self, name: str) -> int:
         """Returns how many are left."""

@@ -33,7 +33,7 @@ class ClientRoster:
         """The clients as the previous server last recorded them."""
         self._counted: tuple[Client, ...] = ()
         self._counted_under: tuple[bool | None, int] | None = None
-        self._count_again_s = 0.0
+        self._counted_s = self._count_again_s = 0.0
         self._grace_since_s = 0.0
         self._evicted_in_grace: set[bytes] = set()
         self._clones = CloneWatch(_CLONE_LEASES * grace_s)
@@ -53,7 +53,7 @@ class ClientRoster:
             self._evicted_in_grace.clear()
         now_s, conditions = time.monotonic(), (in_grace, HOST.changes)
         if now_s >= self._count_again_s or self._evicted_in_grace or conditions != self._counted_under:
-            self._counted, self._counted_under = self._server.clients(), conditions
+            self._counted, self._counted_under, self._counted_s = self._server.clients(), conditions, now_s
             rest_s = (time.monotonic() - now_s) * _REST_FACTOR
             self._clones.observe({each.name: each.address for each in self._counted if each.confirmed}, now_s)
             if in_grace:
@@ -71,8 +71,9 @@ class ClientRoster:
         """Lists the clients that nfsd has now, and those that it awaits after a failover."""
         in_grace = bool(self._server.in_grace())
         recorded = self._tracker.read() if in_grace else None
-        dormant = self._tracker.idle_clients().dormant
-        return clients.rows(in_grace, recorded, self.count(in_grace), self.previous, dormant, self._clones.cloned())
+        idle = self._tracker.idle_clients()
+        counted = clients.with_true_silence(idle, self.count(in_grace), self._counted_s)
+        return clients.rows(in_grace, recorded, counted, self.previous, idle.dormant, self._clones.cloned())
 
     def delaying(self, clerks: Collection[str]) -> tuple[str, ...]:
         """Describes the clients of the last count for which the next grace period would wait."""
@@ -86,7 +87,8 @@ class ClientRoster:
 
         Does nothing and returns False if the client may have sent something in the last `silent_s` seconds. With 0,
         the client is evicted in any case."""
-        present = [client for client in self._server.clients() if client.name == name]
+        named = [client for client in self._server.clients() if client.name == name]
+        present = clients.with_true_silence(self._tracker.idle_clients(), named, time.monotonic())
         # The kernel counts whole seconds, so a reported 2 only means more than 1.
         if silent_s and any((client.silent_s or 0) - 1 < silent_s for client in present):
             return False

@@ -11,6 +11,7 @@ import errno
 import os
 import socket
 import struct
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -31,6 +32,9 @@ another. After a takeover all of them come at once."""
 _LEASE = "nfsv4leasetime"
 _ORPHAN_RETRIES = Path("/proc/sys/net/ipv4/tcp_orphan_retries")
 """This setting belongs to the namespace, and also applies to IPv6."""
+_TIMESTAMPS, _WITHOUT_OFFSET = Path("/proc/sys/net/ipv4/tcp_timestamps"), "2\n"
+"""The same holds for this one."""
+_CLOCK_READINGS = 3
 _DISCARD_AT_CLOSE = struct.pack("ii", 1, 0)
 """Connections inherit this. While the floating IP is blocked, they collect replies with I/O errors, which TCP would
 otherwise deliver even after a restart of nfsd."""
@@ -123,6 +127,14 @@ class Nfsd:
             if self._read(name) not in ("", str(value)):  # "": some kernels have no max_connections
                 self._write(name, str(value))
         HOST.set(LEASES)
+        _TIMESTAMPS.write_text(_WITHOUT_OFFSET)
+
+    def clock_ms(self) -> int | None:
+        """See `peers.Seen`. Returns None if the connections may have random offsets, because `configure` never ran."""
+        if _libc.try_read_text(_TIMESTAMPS) != _WITHOUT_OFFSET:
+            return None
+        # An interruption between the two clocks makes a reading too low.
+        return max(time.time_ns() - time.monotonic_ns() for _ in range(_CLOCK_READINGS)) // 10**6
 
     def listen(self) -> None:
         """Gives the kernel a listening socket. The floating IP need not be there yet.

@@ -1,8 +1,9 @@
 """Records for nfsd which clients may reclaim, beside the volume's label: a process of its own for each volume.
 
 It also answers the cache `nfsd.fh`, so that one process decides what is on the record and who may take a lock
-(`tracking/dormancy.py`). It is started long before a takeover, since Python takes its time, and begins when it reads a
-line. It survives restarts of hactld. Every node has one for each volume, so it imports little.
+(`tracking/dormancy.py`). Its other threads are the relay (`relay/`). It is started long before a takeover, since
+Python takes its time, and begins when it reads a line. It survives restarts of hactld. Every node has one for each
+volume, so it imports little.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from contextlib import suppress
 from fs.kernel._device import retry_busy
 from fs.kernel._record import Record
 from fs.kernel.record import Room
+from fs.nfs.relay._relay import RelayedVolume
 from fs.nfs.tracking import recorded
 from fs.nfs.tracking._kernel import KernelNfsd
 from fs.nfs.tracking._md import keep_writable
@@ -32,13 +34,18 @@ _DEAF_S = 0.2
 EXPORT_OPTION = "--export="
 VIEWS_OPTION = "--export-with-views="
 """It replaces the other option, so that a release that shows snapshots in another way starts its own recorder."""
+MOUNT_OPTION = "--mount="
+"""It is followed by TYPE:PATH of the file system, and precedes the other option."""
 
 
 def main() -> None:
     arguments = sys.argv[1:]
     option = arguments.pop() if arguments[-1].startswith((EXPORT_OPTION, VIEWS_OPTION)) else ""
+    mounted = arguments.pop().removeprefix(MOUNT_OPTION) if arguments[-1].startswith(MOUNT_OPTION) else ""
+    fstype, _, mount = mounted.partition(":")
     pipefs, offset, size, *partitions = arguments
-    record = Record(Room(tuple(partitions), int(offset), int(size)))
+    record, run = Record(Room(tuple(partitions), int(offset), int(size))), os.path.dirname(pipefs)
+    relays = RelayedVolume(run, mount, lambda key: nfsd.export_path(key), _warn)
     if not sys.stdin.readline():
         return
     with open("/proc/self/comm", "w") as name:
@@ -46,8 +53,8 @@ def main() -> None:
     retry_busy(record.hold, _BUSY_S, _POLL_S)  # Whoever looks whether this node uses the disk has it open for a moment.
     for partition in partitions:
         keep_writable(partition, _warn)
-    run = os.path.dirname(pipefs)
-    nfsd = KernelNfsd(run, option.partition("=")[2], has_views=option.startswith(VIEWS_OPTION))
+    relays.take_back_loan()
+    nfsd = KernelNfsd(run, option.partition("=")[2], has_views=option.startswith(VIEWS_OPTION), fstype=fstype)
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)
     folder = Folder(run, f"{pipefs}/nfsd")
     while True:
@@ -57,9 +64,10 @@ def main() -> None:
             folder.wait(_POLL_S)
             continue
         try:
-            serve(pipe, folder, keeper, nfsd)
+            serve(pipe, folder, keeper, nfsd, relays)
         except RecordUnwritable:
             sys.exit("dormant clients cannot be served, because their record cannot be written")
+        relays.stop()
         os.close(pipe)
 
 
@@ -96,7 +104,7 @@ class Folder:
         return unseen
 
 
-def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:
+def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd, relays: RelayedVolume) -> None:
     """Until nfsd stops. SIGTERM waits for what is not written or not answered: without its reply a thread of nfsd
     would wait for ever."""
     published = None
@@ -110,6 +118,10 @@ def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd) -> None:
         except OSError:  # EPIPE: the pipe is no more
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
             return
+        if any(map(recorded.begins_grace, questions)):
+            relays.start(keeper.idle_clients.dormant)
+        elif any(map(recorded.ends_grace, questions)):
+            relays.end_grace()
         for reply in keeper.answer(questions):
             with suppress(OSError):  # nfsd stopped meanwhile
                 os.write(pipe, reply)

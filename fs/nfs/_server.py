@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import time
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
@@ -22,20 +24,26 @@ from fs.nfs.exports import _exportd, identities
 from fs.nfs.exports._identities import IdentityResponder
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports._views import SnapshotSource, SnapshotViews
-from fs.nfs.load import renewals
+from fs.nfs.load import renewals, requests
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
+from fs.nfs.relay._routing import keep_replies_local
+from fs.nfs.relay.hosts import Returning
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.recorded import NOBODY, with_returned
 from fs.nfs.v3._absent import REPORT, NoNfs3
 from fs.nfs.v3._nfs3 import Nfs3
 from fs.peers import NfsClient, Seen
-from fs.rules.access import MANAGE_GIDS
+from fs.rules.access import INSECURE, MANAGE_GIDS
 from fs.rules.syntax import table_of
 
 __all__ = ["RUN", "NfsServer", "require_security"]
 
+_log = logging.getLogger(__name__)
+
 _START_ATTEMPTS = 2
+_STALLED_S = 0.5
+"""A single lost packet is no reason to record a host as stalled."""
 
 
 def require_security(volume: str, rules: Collection[str]) -> None:
@@ -58,11 +66,15 @@ class NfsServer:
         self.views = SnapshotViews(name, files.export, run, snapshots, background) if snapshots else None
         self.exports = _exportd.ExportResponder(name, background, table, tree, self.names, self.views)
         room = split_room(spec.room).clients
-        self.tracker = Tracker(name, self.nfsd.pipefs, run, room, str(files.export), has_views=bool(snapshots))
+        export, mount = str(files.export), f"{spec.fstype}:{files.path}"
+        self.tracker = Tracker(name, self.nfsd.pipefs, run, room, export, has_views=bool(snapshots), mount=mount)
         self.clients = ClientRoster(self.nfsd, self.tracker, spec.grace_s)
         self.delegations = Delegations(files)
         self.dormant: frozenset[bytes] = frozenset()
         """The clients that were dormant on the previous server."""
+        self._seen = Seen()
+        """What the previous server, or this one, last knew about its clients."""
+        self._can_relay: bool | None = None
         self._notices = Notices(name, background, self.exports.admits)
         self._groups = IdentityResponder((identities.GROUPS,), background, self.names)
         self._owners = IdentityResponder(identities.OWNERS, background, self.names)
@@ -77,6 +89,17 @@ class NfsServer:
     def prepare(self) -> None:
         for part in (self.nfsd, self._owners, self.tracker, self.nfs3, self._kerberos, self._tls):
             part.prepare()
+        if self._can_relay is None:
+            self._can_relay = self._prepare_relay()
+
+    def _prepare_relay(self) -> bool:
+        try:
+            keep_replies_local(self.nfsd.family)
+        except OSError as error:
+            what = "clients may get errors in a failover, because their relay needs policy routing"
+            _log.warning("volume=%s %s: %s", self._spec.name, what, error)
+            return False
+        return True
 
     def allow(self, rules: tuple[str, ...]) -> None:
         """Raises NotPossible if this node could not serve these clients."""
@@ -109,7 +132,7 @@ class NfsServer:
         if not self._started:
             self.names.recall(seen.names)
             self.names.forget_hosts(self.exports.table.may_need)
-        self.clients.previous = seen.clients
+        self.clients.previous, self._seen = seen.clients, seen
         self.dormant = frozenset((self.tracker.read() or NOBODY).dormant)
 
     def start_tracking(self) -> None:
@@ -174,6 +197,7 @@ class NfsServer:
         for _ in range(_START_ATTEMPTS):
             self.nfsd.configure()
             self.nfsd.listen()
+            self.tracker.expect(self._returning())
             with self.tracker.first_in_line():
                 self.governor.start_threads(0)
             if self.tracker.state() is Tracking.ATTACHED:
@@ -181,6 +205,18 @@ class NfsServer:
             self.nfsd.set_threads(0)
         what = f"nfsd started {_START_ATTEMPTS} times without its client tracking"
         raise FsError(self._spec.name, what, f"stop_tracking(), start_tracking() and try again; see {self.tracker.log}")
+
+    @property
+    def _is_protected(self) -> bool:
+        """Whether some requests may be signed or encrypted, so that hactl can neither read nor answer them."""
+        return any(rule.kerberos or rule.tls for rule in self._spec.access)
+
+    def _returning(self) -> Returning | None:
+        if not self._can_relay or self._is_protected:
+            return None
+        any_port = any(INSECURE in rule.options for rule in self._spec.access)
+        seen = self._seen
+        return Returning(self._spec.interface.version, any_port, seen.clients, seen.stalled, seen.clock_ms)
 
     def count_clients(self) -> tuple[bool | None, tuple[Client, ...]]:
         """Returns whether nfsd is in its grace period, and its clients. Their delegations are recalled."""
@@ -192,10 +228,27 @@ class NfsServer:
     def for_next_server(self, counted: Iterable[Client], earlier: Seen | None) -> Seen:
         """During a grace period, the `earlier` clients stay on the record, because this server may fail too."""
         known = {one.name: NfsClient(one.address, one.opens, one.locks) for one in counted if one.confirmed}
+        found = requests.stalled(self._connections()) if known else {}
+        stalled = {host: time.time() - silent_s for host, silent_s in found.items() if silent_s >= _STALLED_S}
+        clock_ms = self.nfsd.clock_ms() if known else None
         if earlier is not None:
+            if earlier.clients.keys() - known.keys():  # Their old connections have the timestamps of another server.
+                clock_ms = None
+            returned = {client.address for client in known.values()}
+            stalled |= {host: heard_s for host, heard_s in earlier.stalled.items() if host not in returned}
             known |= earlier.clients
             self.clients.previous = self.clients.previous or earlier.clients  # hactld was restarted.
-        return Seen(clients=known, names=self.names.answers())
+        self._seen = Seen(clients=known, names=self.names.answers(), stalled=stalled, clock_ms=clock_ms)
+        return self._seen
+
+    def _connections(self) -> list[requests.ClientConnection]:
+        try:
+            return self.requests.connections()
+        except OSError:  # The kernel lacks `tcp_diag`, which `Requests.rehearse` has reported.
+            return []
+
+    def unreached(self, earlier: Collection[str]) -> set[str]:
+        return requests.unreached(self._connections(), earlier)
 
     def grace_status(self) -> GraceStatus:
         in_grace = self.nfsd.in_grace()
@@ -212,7 +265,7 @@ class NfsServer:
         """Names the idle lock holders that do not wait for a withheld reply yet. The filter cannot recognize a reply
         that is signed or encrypted."""
         idle = self.clients.idle_holders(self._notices.hosts())
-        if not idle or any(rule.kerberos or rule.tls for rule in self._spec.access):
+        if not idle or self._is_protected:
             return ()
         awaited = renewals.awaited(idle, self.requests.connections(), self.nfsd.lease_s())
         return tuple(sorted(client.title for client in awaited))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from fs.model import GraceStatus
@@ -47,6 +47,7 @@ class Client:
     version: str
     silent_s: int | None
     """None: this kernel does not tell."""
+    client_id: int = 0
     opens: int
     locks: int
     delegated: frozenset[int] = frozenset()
@@ -106,20 +107,35 @@ def status(
     )
 
 
+def with_true_silence(idle: IdleClients, clients: Iterable[Client], now_s: float) -> tuple[Client, ...]:
+    """nfsd takes the recorder's renewals for those of the clients (`tracking/silence.py`)."""
+
+    def corrected(client: Client) -> Client:
+        renewed = idle.renewed.get(client.name)
+        silent_s = renewed.silent_s(client.silent_s, now_s) if renewed else None
+        return client if silent_s is None else replace(client, silent_s=silent_s)
+
+    return tuple(map(corrected, clients))
+
+
+def _answers(client: Client, idle: IdleClients) -> bool:
+    return client.confirmed and client.name not in idle.renewed
+
+
 def idle_holders(idle: IdleClients, clients: Iterable[Client], clerks: Collection[str], now_s: float) -> list[Client]:
     """Returns the idle clients that are on the record because of their state. `clerks` are the hosts with a clerk."""
     return [
         client
         for client in clients
         if idle.pinned.get(client.name, now_s) <= now_s - _NAMED_AFTER_S
-        and not (client.confirmed and client.address in clerks)
+        and not (_answers(client, idle) and client.address in clerks)
     ]
 
 
 def delaying(idle: IdleClients, clients: Iterable[Client], clerks: Collection[str], now_s: float) -> tuple[str, ...]:
     """Describes what would prolong the grace period if the primary failed now."""
     found = {
-        f"{client.title} is {'idle' if client.confirmed else 'not answering'} and holds "
+        f"{client.title} is {'idle' if _answers(client, idle) else 'not answering'} and holds "
         + ("a lock" if client.locks else "open files")
         for client in idle_holders(idle, clients, clerks, now_s)
     }

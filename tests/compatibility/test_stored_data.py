@@ -140,7 +140,8 @@ def test_dormant_clients_nfsv3_hosts_and_resolved_names_are_kept():
 
     assert recorded.decode(content("clients")) == ({b"c1": b""}, None, {b"c2": b"hash"})
     assert Monitored.decode(content("monitored")) == (5, {"192.0.2.21"}, {"2001:db8::1": b"c" * 16})
-    assert peers.decode(content("peers")) == ({("192.0.2.21", 800, 4045)}, {}, {"c1.example.org": ("192.0.2.21",)})
+    seen = peers.Seen({("192.0.2.21", 800, 4045)}, {}, {"c1.example.org": ("192.0.2.21",)})
+    assert peers.decode(content("peers")) == seen
 
 
 def test_drains_and_maintenance_mode_stay_in_force():

@@ -54,6 +54,8 @@ class Host:
     locked: bool = False
     off: bool = False
     stamp_s: float = 0.0
+    heard_s: float = 0.0
+    """The last stamp that the client caused itself."""
     courtesy: bool = False
     long_off: bool = False
     """It was off for minutes, and no request of it has passed a barrier since."""
@@ -107,6 +109,17 @@ class World:
 
     def dormancy_allowed(self) -> bool:
         return self.allowed
+
+    def lease_s(self) -> int:
+        return LEASE_S
+
+    def renew(self, clients: list[ClientInfo]) -> None:
+        """Unlike the end of a request, this stamps a client that has other requests running."""
+        self.work()
+        for host in self.hosts:
+            if host.entry in [client.entry for client in clients]:
+                host.stamp_s, host.courtesy = self.time_s, False
+                self.counts["renewed"] += 1
 
     def clients(self) -> list[ClientInfo]:
         self.work()
@@ -165,13 +178,14 @@ class World:
         elif host.entry is None:
             self.numbered += 1
             host.entry, host.first_address, host.stamp_s = str(self.numbered), host.address, self.time_s
+            host.heard_s = self.time_s
             self.creating.append(host)
         elif host.complete and self.dice.random() < self.activity:
             self._send(host)
-        elif self.time_s > host.stamp_s + 3 and not host.running:
-            host.stamp_s, host.courtesy = self.time_s, False
+        elif self.time_s > host.heard_s + 3 and not host.running:
+            host.stamp_s, host.heard_s, host.courtesy = self.time_s, self.time_s, False
         for each in self.hosts:
-            each.long_off |= each.off and self.time_s > each.stamp_s + LONG_OFF_S
+            each.long_off |= each.off and self.time_s > each.heard_s + LONG_OFF_S
             each.long_off &= not any(request.passed for request in each.running) or each.off
             lost = each.must_be_recorded and any(each.name not in record.may_reclaim for record in self.disk)
             assert not lost, f"a failover at {self.time_s:.3f} s would lose the state of {each}"
@@ -198,7 +212,7 @@ class World:
                 host.locked = request.operation in ("lock", "open and lock")
                 self.counts["locks"] += host.locked
             if not host.running:
-                host.stamp_s = self.time_s
+                host.stamp_s = host.heard_s = self.time_s
 
     # The recorder's loop, and what happens to it.
 

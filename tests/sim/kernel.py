@@ -482,6 +482,10 @@ class SimVolumeService(FakeService):
         """The simulated nfsd grants none."""
         return ""
 
+    def unreached(self, earlier: object) -> set[str]:
+        """The simulated clients have no connections."""
+        return set()
+
     def awaited_by_move(self) -> tuple[str, ...]:
         nfsd = self._lock.nfsd_on(self._host) if self._lock is not None else None
         return nfsd.awaited() if nfsd else ()

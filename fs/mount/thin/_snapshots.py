@@ -143,7 +143,8 @@ class ThinSnapshots(MountedSnapshots):
         if self._guard.space.state.metadata_percent >= METADATA_REFUSE:
             raise NotPossible(self._spec.name, "the metadata of its snapshots is almost full", "remove some first")
         self._flush()
-        return self._pool.make(unix_s, scheduled=scheduled)
+        with self._true_modes():
+            return self._pool.make(unix_s, scheduled=scheduled)
 
     def hold(self, name: str, tag: str, *, held: bool) -> None:
         if name not in self._pool.catalog.devices:

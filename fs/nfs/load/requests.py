@@ -2,7 +2,7 @@
 
 A client that got no reply repeats its request, and the next server does not know that it was carried out: it replies
 that the directory exists already, or that the file to remove is not there. (NFSv4.1 has a reply cache for this, but
-only in the memory of the server that ends.) So before a planned move:
+only in the memory of the server that ends.) So a planned move waits for clients that are briefly cut off, and then:
 
 1. The links drop TCP segments that carry data (`address/_filters.py`). Bare ACKs pass, so long replies can leave.
 2. nfsd reads what was received before: no connection has unread data.
@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import ipaddress
 import struct
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from fs.peers import RENEWAL_REPLY_BYTES
@@ -56,8 +56,32 @@ class ClientConnection:
     """The time since the client last sent data."""
     withheld: bool
     """Only the reply to a lease renewal is waiting to be sent."""
+    retransmits: bool = False
+    """TCP has sent a reply again, and it is still not acknowledged."""
 
 
+def stalled(connections: Iterable[ClientConnection]) -> dict[str, float]:
+    """Returns the hosts that replies do not reach, and for how long each has been silent. A host that has connected
+    again may have left such a connection behind, so it must not have sent anything later."""
+    found: dict[str, ClientConnection] = {}
+    for each in sorted(connections, key=lambda each: each.silent_s):
+        latest = found.setdefault(each.host, each)
+        if each.retransmits and each.silent_s - latest.silent_s < _TOGETHER_S:
+            found[each.host] = each
+    return {host: each.silent_s for host, each in found.items() if each.retransmits}
+
+
+def unreached(connections: Collection[ClientConnection], earlier: Collection[str]) -> set[str]:
+    """Returns the hosts for which a planned move waits, so that they get their replies from this server.
+
+    A host of the `earlier` result that has no connection is about to make a new one, and to repeat its requests."""
+    waiting = {host for host, silent_s in stalled(connections).items() if silent_s < UNREACHED_S}
+    return waiting | (set(earlier) - {each.host for each in connections})
+
+
+UNREACHED_S = 20.0
+"""A host that is silent for longer is probably switched off."""
+_TOGETHER_S = 1.0
 _HEADER_BYTES = 16
 _MESSAGE_BYTES = 72
 _RETRANSMITS_AT = _HEADER_BYTES + 3
@@ -87,6 +111,7 @@ def connection(message: bytes) -> ClientConnection:
         host=str(ipaddress.ip_address(message[_PEER_AT : _PEER_AT + address_bytes])),
         silent_s=_tcp_info(message, _SILENT_AT) / 1000,
         withheld=_tcp_info(message, _UNSENT_AT) == RENEWAL_REPLY_BYTES,
+        retransmits=bool(message[_RETRANSMITS_AT]),
     )
 
 

@@ -5,13 +5,18 @@ from __future__ import annotations
 import errno
 import math
 import os
+import stat
 import time
 from collections.abc import Collection
 from contextlib import suppress
 
 from fs.errors import Tolerated
+from fs.kernel._libc import Descriptor
+from fs.kernel.words import unquote
+from fs.nfs._inodes import open_inode
+from fs.nfs.tracking._renewals import Renewals
 from fs.nfs.tracking._view_paths import REFUSED, ViewPaths, identity_in
-from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info
+from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info, written_inodes
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
 """Files in the volume's run directory. hactld creates the first, and the recorder writes the second."""
@@ -35,10 +40,12 @@ _LEFT = (errno.ENOENT, errno.ENXIO)
 
 
 class KernelNfsd:
-    def __init__(self, run: str, export: str, *, has_views: bool = False) -> None:
+    def __init__(self, run: str, export: str, *, has_views: bool = False, fstype: str = "") -> None:
         """`export` is the path of a single export, quoted for the kernel. It is empty if the hactld of an older release
         started this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers."""
-        self._run = run
+        self._run, self._fstype = run, fstype
+        self._lease_s = 0
+        self._renewals = Renewals()
         self._export = export.encode()
         self._known: dict[str, ClientInfo] = {}
         self.channels = [os.open(f"{_CACHE}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)] if export else []
@@ -62,6 +69,11 @@ class KernelNfsd:
         with suppress(FileNotFoundError), open(f"{self._run}/{PATHS}", "rb") as file:
             rows = [line.rpartition(b" ") for line in file.read().splitlines()]
         return {key: path for key, _, path in rows} or {_ROOT: self._export}
+
+    def export_path(self, key: bytes) -> str | None:
+        """May be called by any thread."""
+        path = self._paths.get(key)
+        return unquote(path) if path else None
 
     def _path(self, key: bytes) -> bytes | None:
         """Returns None if the key may be that of a view, and hactld has not decided yet."""
@@ -93,11 +105,17 @@ class KernelNfsd:
         return self._known.values()
 
     def lease_s(self) -> int:
-        with open(f"{self._run}/nfsd/nfsv4leasetime", "rb", buffering=0) as file:
-            return int(file.read())
+        """It is read once, because that needs a mutex which nfsd may hold while it waits for this process."""
+        if not self._lease_s:
+            with open(f"{self._run}/nfsd/nfsv4leasetime", "rb", buffering=0) as file:
+                self._lease_s = int(file.read())
+        return self._lease_s
+
+    def renew(self, clients: Collection[ClientInfo]) -> None:
+        self._renewals.send(clients)
 
     def forget_clients(self) -> None:
-        self._known = {}
+        self._known, self._lease_s = {}, 0
 
     def info(self, entry: str) -> ClientInfo | None:
         try:
@@ -107,9 +125,23 @@ class KernelNfsd:
 
     def holding(self, entry: str) -> Holding:
         try:
-            return parse_holding(self._read(entry, "states"))
+            holding = parse_holding(states := self._read(entry, "states"))
         except OSError as error:
             return Holding.NOTHING if error.errno in _LEFT else Holding.LOCKS
+        is_unwritable = holding is Holding.OPENS and self._fstype and not self._are_writable(written_inodes(states))
+        return Holding.UNWRITABLE_OPENS if is_unwritable else holding
+
+    def _are_writable(self, inodes: Collection[int]) -> bool:
+        """Whether their owners may open all these files for reading and writing. The inodes are in memory."""
+        if not inodes:
+            return True
+        with suppress(OSError), Descriptor(os.open(unquote(self._export), os.O_RDONLY | os.O_CLOEXEC)) as top:
+            for opened in filter(None, (open_inode(top, self._fstype, inode) for inode in inodes)):
+                with Descriptor(opened) as file:
+                    if ~os.fstat(file).st_mode & (stat.S_IRUSR | stat.S_IWUSR):
+                        return False
+            return True
+        return False
 
     def _read(self, entry: str, name: str) -> str:
         with open(f"{self._run}/nfsd/clients/{entry}/{name}", "rb", buffering=0) as file:

@@ -25,6 +25,7 @@ from fs.kernel.record import COPIES, Room
 from fs.kernel.words import quote
 from fs.model import Tracking
 from fs.nfs import _recorder
+from fs.nfs.relay.hosts import RETURNING, Returning
 from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients
@@ -44,15 +45,23 @@ class Tracker:
     name = _recorder.NAME
 
     def __init__(
-        self, volume: str, pipefs: Path, run: Path, room: Room, export: str = "", *, has_views: bool = False
+        self,
+        volume: str,
+        pipefs: Path,
+        run: Path,
+        room: Room,
+        export: str = "",
+        *,
+        has_views: bool = False,
+        mount: str = "",
     ) -> None:
-        """`export` is the exported path, whose barriers the process keeps."""
+        """`export` is the exported path, whose barriers the process keeps. `mount` is for `MOUNT_OPTION`."""
         self.volume = volume
         self.pipefs = pipefs
         self.log = run / f"{self.name}.log"
         self._run, self._admitting = run, f"{run}/{ADMITTING}"
         option = _recorder.VIEWS_OPTION if has_views else _recorder.EXPORT_OPTION
-        self._options = (f"{option}{quote(export)}",) if export else ()
+        self._options = (f"{_recorder.MOUNT_OPTION}{mount}", f"{option}{quote(export)}") if export else ()
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
         self.standby = PreloadedProgram(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
@@ -135,6 +144,13 @@ class Tracker:
             (self._run / ALLOWED).touch()
         else:
             (self._run / ALLOWED).unlink(missing_ok=True)
+
+    def expect(self, returning: Returning | None) -> None:
+        """Says whom the process is to relay when nfsd starts. A full /run must not keep nfsd from starting."""
+        with contextlib.suppress(OSError):
+            (self._run / RETURNING).unlink(missing_ok=True)
+            if returning is not None:
+                (self._run / RETURNING).write_bytes(returning.encode())
 
     def note_admitting(self) -> None:
         """Tells the process that clients get through (`keeper.py`). May be called by any thread."""

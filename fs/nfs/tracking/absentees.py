@@ -3,7 +3,8 @@
 nfsd keeps such a client for a day, and every failover in that time would wait for it. It gives the client's locks to
 anyone who asks, so the record protects nothing that the client can count on.
 
-  G1  A client is gone after nfsd has shown its NFS lease as expired for `GONE_S`, behind closed barriers.
+  G1  A client is gone if it has not renewed its NFS lease for `GONE_S` after its end, behind closed barriers, and nfsd
+      shows the lease as expired. For a part of that time, the recorder renews it instead (`silence.py`).
   G2  Only the time counts in which another client was reachable, because all clients look dead to a cut-off primary.
   G3  A client that is gone counts as dormant. It is on the record again before any request can use its locks (Z1 of
       `dormancy.py`), and at the next look after a mere renewal.
@@ -13,7 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from fs.nfs.tracking.dormancy import AUDIT_S, EXPIRED, NfsdPort
+from fs.nfs.tracking.dormancy import AUDIT_S, EXPIRED
+from fs.nfs.tracking.entries import ClientInfo
+from fs.nfs.tracking.sessionless import LeasePort
 
 GONE_S = 120.0
 RETURN_LOOK_S = 1.0
@@ -23,7 +26,7 @@ RETURN_LOOK_S = 1.0
 class Absentees:
     """The absent lock holders of one server."""
 
-    def __init__(self, nfsd: NfsdPort) -> None:
+    def __init__(self, nfsd: LeasePort) -> None:
         self._nfsd = nfsd
         self._looked_s = nfsd.now_s()
         self._absent_s: dict[bytes, float] = {}
@@ -37,19 +40,20 @@ class Absentees:
         """Returns the clients that are gone. `pinned` are the holders behind closed barriers."""
         now_s, before_s = self._nfsd.now_s(), self._looked_s
         self._looked_s = now_s
-        expired = self._expired(pinned)
-        witnessed_s = min(now_s - before_s, AUDIT_S) if expired and self._hears_a_client() else 0.0
-        self._absent_s = {name: self._absent_s.get(name, -witnessed_s) + witnessed_s for name in expired}
+        # A client that has rebooted has two entries for a moment.
+        entries = [client.entry for client in self._nfsd.clients() if client.name in pinned] if pinned else []
+        infos = [info for info in map(self._nfsd.info, entries) if info is not None]
+        absent = {info.name for info in infos} - {info.name for info in infos if not self._has_lapsed(info)}
+        witnessed_s = min(now_s - before_s, AUDIT_S) if absent and self._hears_a_client() else 0.0
+        self._absent_s = {name: self._absent_s.get(name, -witnessed_s) + witnessed_s for name in absent}
         gone = frozenset(name for name, absent_s in self._absent_s.items() if absent_s >= GONE_S)
+        gone -= {info.name for info in infos if info.status not in EXPIRED}
         self._excused = gone | frozenset(pinned if self._excused is None else self._excused).intersection(dormant)
         return gone
 
-    def _expired(self, pinned: Collection[bytes]) -> set[bytes]:
-        """A client that has rebooted has two entries for a moment."""
-        entries = [client.entry for client in self._nfsd.clients() if client.name in pinned] if pinned else []
-        infos = [info for info in map(self._nfsd.info, entries) if info is not None]
-        return {info.name for info in infos} - {info.name for info in infos if info.status not in EXPIRED}
+    def _has_lapsed(self, client: ClientInfo) -> bool:
+        return client.status in EXPIRED or (client.silent_s or 0) > self._nfsd.lease_s()
 
     def _hears_a_client(self) -> bool:
         infos = (self._nfsd.info(client.entry) for client in self._nfsd.clients())
-        return any(info is not None and info.status == "confirmed" for info in infos)
+        return any(info is not None and info.status == "confirmed" and not self._has_lapsed(info) for info in infos)

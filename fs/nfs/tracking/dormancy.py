@@ -11,7 +11,8 @@ the invariant:
 
   Z1  Only the recorder opens barriers, and only after every dormant client that may be behind one is on the disk again.
   Z2  A client becomes dormant only while its barriers are closed, and if its state was read after they were closed.
-  Z3  That state has no lock. Linux clients may have open files, because they reopen them without a grace period.
+  Z3  That state has no lock. Linux clients may have open files, because they reopen them without a grace period,
+      unless the mode of a file would make that fail.
   Z4  No request that passed a barrier can still lead to a lock. nfsd shows that by a renewal later than the closing,
       or by an expired NFS lease: it records both only while the client has no request running. A Linux client with
       nothing open needs no such proof, because it sends LOCK only after the reply to OPEN. With NFSv4.0
@@ -162,8 +163,7 @@ class Dormancy:
                 awake.add(client.name)
                 continue
             reading = self._examine(client, max((each.since_s for each in barriers), default=self._began_s), now_s)
-            reopens = client.linux and not client.sessionless
-            if reading.holding is Holding.LOCKS or (reading.holding is Holding.OPENS and not reopens):
+            if reading.holding.must_reclaim(client):
                 awake.add(client.name)
                 pinned[client.name] = reading.closed_s
                 if client.name in dormant and reading.holding is Holding.LOCKS:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 _LINUX = b"Linux NFSv4."
 _STATE = re.compile(r"^- \S+: \{ type: (.*)", re.MULTILINE)
 _PLAIN_OPEN = re.compile(r"open, access: .., deny: --[,\s]")
+_WRITE_OPEN = re.compile(r': \{ type: open, access: .w, deny: --, superblock: "\w+:\w+:([0-9]{1,19})"')
 
 
 class ClientInfo(NamedTuple):
@@ -21,6 +22,7 @@ class ClientInfo(NamedTuple):
     version: str
     silent_s: int | None
     """Whole seconds since the client last had no request running. None if the kernel does not tell."""
+    client_id: int = 0
 
     @property
     def linux(self) -> bool:
@@ -44,6 +46,7 @@ def parse_info(entry: str, info: str) -> ClientInfo:
         status=fields.get("status", ""),
         version=f"4.{fields.get('minor version', '?')}",
         silent_s=int(silent_s) if silent_s.isdecimal() else None,
+        client_id=int(fields.get("clientid", "0"), 16),
     )
 
 
@@ -57,8 +60,20 @@ class Holding(Enum):
     NOTHING = "nothing"
     OPENS = "opens"
     """Only open files without a share reservation."""
+    UNWRITABLE_OPENS = "opens that cannot be repeated"
+    """The same, but a file is open for writing although its mode no longer lets its owner open it so."""
     LOCKS = "locks"
     """A lock, a share reservation, a delegation, or state of an unknown kind."""
+
+    def must_reclaim(self, client: ClientInfo) -> bool:
+        """Linux clients with a session open their files again without a grace period."""
+        reopens = client.linux and not client.sessionless
+        return self is not Holding.NOTHING and not (self is Holding.OPENS and reopens)
+
+
+def written_inodes(states: str) -> set[int]:
+    """Returns the files that are open for writing."""
+    return set(map(int, _WRITE_OPEN.findall(states)))
 
 
 def parse_holding(states: str) -> Holding:

@@ -17,7 +17,8 @@ from fs.nfs.tracking.absentees import RETURN_LOOK_S, Absentees
 from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, Dormancy
 from fs.nfs.tracking.finishers import Finishers
 from fs.nfs.tracking.registry import Registry
-from fs.nfs.tracking.sessionless import LeasePort, Sessionless
+from fs.nfs.tracking.sessionless import Sessionless
+from fs.nfs.tracking.silence import RenewalPort, Renewed, SilentClients
 from fs.nfs.tracking.wake_costs import WakeCosts
 
 RETRY_S = 0.5
@@ -27,7 +28,7 @@ _REST_FACTOR = 50
 """The pause between two looks is at least this multiple of the time that one takes."""
 
 
-class RecorderPort(LeasePort, Protocol):
+class RecorderPort(RenewalPort, Protocol):
     def dormancy_allowed(self) -> bool:
         """False if the volume has `no_dormancy`, or if hactld was stopped: an older release could follow it."""
 
@@ -50,16 +51,19 @@ class IdleClients(NamedTuple):
     pinned: Mapping[bytes, float] = {}
     strays: tuple[str, ...] = ()
     broken: bool = False
+    renewed: Mapping[bytes, Renewed] = {}
 
     def encode(self) -> bytes:
         pinned = {name.hex(): since_s for name, since_s in self.pinned.items()}
-        return json.dumps([[name.hex() for name in self.dormant], pinned, self.strays, self.broken]).encode()
+        renewed = {name.hex(): times for name, times in self.renewed.items()}
+        return json.dumps([[name.hex() for name in self.dormant], pinned, self.strays, self.broken, renewed]).encode()
 
     @staticmethod
     def decode(data: bytes) -> IdleClients:
-        dormant, pinned, strays, broken = json.loads(data)
+        dormant, pinned, strays, broken, renewed = json.loads(data)
         since = {bytes.fromhex(name): since_s for name, since_s in pinned.items()}
-        return IdleClients(frozenset(map(bytes.fromhex, dormant)), since, tuple(strays), broken)
+        renewed = {bytes.fromhex(name): Renewed(*times) for name, times in renewed.items()}
+        return IdleClients(frozenset(map(bytes.fromhex, dormant)), since, tuple(strays), broken, renewed)
 
 
 class Keeper:
@@ -76,10 +80,11 @@ class Keeper:
         self._warn = warn
         self._reachable = reachable
         nfsd.close_all_barriers()
-        self._dormancy = Dormancy(nfsd)
-        self._absentees = Absentees(nfsd)
+        self._silence = SilentClients(nfsd)
+        self._dormancy = Dormancy(self._silence)
+        self._absentees = Absentees(self._silence)
         self._finishers = Finishers()
-        self._sessionless = Sessionless(nfsd)
+        self._sessionless = Sessionless(self._silence)
         self._may_return: Mapping[bytes, bytes] = {}
         """Who could reclaim in the grace period that has just ended. nfsd accepts reclaims until it has our reply."""
         self._allowed = nfsd.dormancy_allowed()
@@ -92,7 +97,8 @@ class Keeper:
 
     @property
     def idle_clients(self) -> IdleClients:
-        return self._surveyed._replace(dormant=frozenset(self._registry.recorded.dormant))
+        dormant = frozenset(self._registry.recorded.dormant)
+        return self._surveyed._replace(dormant=dormant, renewed=self._silence.renewed)
 
     @property
     def unwritten(self) -> bool:
@@ -103,16 +109,18 @@ class Keeper:
         """The time until the next round is due, even without requests."""
         now_s = self._nfsd.now_s()
         retry_s = RETRY_S if self._held or self._registry.spared else None
-        times = (self._registry.wait_s(now_s), self._finishers.wait_s(now_s), retry_s, max(self._look_s - now_s, 0))
+        look_s = max(min(self._look_s, self._silence.look_s) - now_s, 0)
+        times = (self._registry.wait_s(now_s), self._finishers.wait_s(now_s), retry_s, look_s)
         return min(each for each in times if each is not None)
 
     def answer(self, questions: list[bytes]) -> list[bytes]:
         """Returns the replies to nfsd's questions about its clients. They must be sent before `tend` is called."""
         if any(map(clients.begins_grace, questions)):
             self._nfsd.forget_clients()
+            self._silence.forget_clients()
             self._dormancy.forget_clients()
-            self._surveyed, self._finishers, self._absentees = IdleClients(), Finishers(), Absentees(self._nfsd)
-            self._sessionless, self._may_return = Sessionless(self._nfsd), {}
+            self._surveyed, self._finishers, self._absentees = IdleClients(), Finishers(), Absentees(self._silence)
+            self._sessionless, self._may_return = Sessionless(self._silence), {}
         if questions:
             self._look_soon()
         old, now_s = self._registry.recorded, self._nfsd.now_s()
@@ -146,6 +154,8 @@ class Keeper:
                 self._dormancy.all_closed()
         if self._nfsd.now_s() >= self._look_s:
             self._look()
+        if self._nfsd.now_s() >= self._silence.look_s:
+            self._silence.look(lambda name: not self._allowed or name in self._registry.recorded.dormant)
 
     def _open(self, requests: list[bytes]) -> None:
         """Opens the barriers that need no write first, and the others after one write (Z1)."""

@@ -383,7 +383,7 @@ def whereabouts(volume: VolumeStatus) -> str:
     if volume.server is None:
         return "waiting for a node to take the volume" if volume.wanted == Wanted.STARTED else "the volume is stopped"
     if volume.move_awaits:
-        return f"{volume.server} still serves, and waits for the idle lock holders {', '.join(volume.move_awaits)}"
+        return f"{volume.server} still serves, and waits for the silent clients {', '.join(volume.move_awaits)}"
     return STEPS.get(volume.state, f"the volume is {volume.state} on {{}}").format(volume.server)
 
 

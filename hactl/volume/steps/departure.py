@@ -64,6 +64,7 @@ class Departure:
         await self._executor.on_service(lambda service: service.thaw())
         services_are_down = await self._executor.on_units(self._stop_units)
         if await self._flush():
+            await self._record_clients()
             await self._recall_delegations()
             if not services_are_down:
                 await self.idle_wait.run(FINISH_S)
@@ -96,6 +97,11 @@ class Departure:
             writing = executor.start_long(lambda service: service.file_system.write_back())
             asyncio.gather(writing, return_exceptions=True)
         await asyncio.gather(executor.tend_clients(), return_exceptions=True)
+
+    async def _record_clients(self) -> None:
+        """The next primary relays only the clients on the record, and one may have mounted a moment ago."""
+        recording = asyncio.gather(self._executor.tend_clients(), return_exceptions=True)
+        await asyncio.wait([recording], timeout=FLUSH_LOOK_S)
 
     async def _recall_delegations(self) -> None:
         """The time is limited here too, because the service's thread may be waiting for the disk."""

@@ -1,13 +1,18 @@
-"""Delays a planned move until idle lock holders can follow it at once. `fs/nfs/load/renewals.py` has the rules."""
+"""Delays a planned move until clients that were cut off have their replies, and idle lock holders can follow at once.
+
+`fs/nfs/load/requests.py` and `renewals.py` have the rules.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from fs._service import VolumeService
+from fs.nfs.load.requests import UNREACHED_S
 from hactl.errors import HaError
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.reclaim import AWAITED_NAMED
@@ -33,11 +38,14 @@ class IdleWait:
     """The newest order allows the wait."""
     awaited: tuple[str, ...] = ()
     """The first of the clients for which the move is waiting."""
+    _upkeep_s: float = 0.0
 
     async def run(self, finish_s: float) -> None:
         """`finish_s` must be left afterwards for running requests. The move continues, whatever fails here."""
         start_s = self.timeline.clock.monotonic_s()
         try:
+            await self._await_replies()
+            start_s = self.timeline.clock.monotonic_s()
             if self.wanted and (first := await self._look()):
                 await self._wait(finish_s)
                 late = f"; NOT IN TIME: {', '.join(self.awaited)}" if self.awaited else ""
@@ -47,6 +55,24 @@ class IdleWait:
         finally:
             self.awaited = ()
 
+    async def _await_replies(self) -> None:
+        now_s = self.timeline.clock.monotonic_s
+        start_s, hosts, awaited = now_s(), set[str](), set[str]()
+        while self.wanted and self.gate.admits(self.volume) and now_s() < start_s + UNREACHED_S:
+            if not (hosts := await self.on_service(partial(_unreached, hosts))):
+                break
+            awaited, self.awaited = awaited | hosts, tuple(sorted(hosts)[:AWAITED_NAMED])
+            await self._rest()
+        if awaited:
+            late = f"; NOT IN TIME: {', '.join(self.awaited)}" if hosts else ""
+            self.timeline.add("replies", start_s, f"clients that were cut off: {len(awaited)}{late}")
+
+    async def _rest(self) -> None:
+        if (now_s := self.timeline.clock.monotonic_s()) >= self._upkeep_s:
+            self._upkeep_s = now_s + UPKEEP_S
+            await self.upkeep()
+        await asyncio.sleep(LOOK_S)
+
     async def _look(self) -> tuple[str, ...]:
         found: tuple[str, ...] = await self.on_service(lambda service: service.nfs.awaited_by_move())
         self.awaited = found[:AWAITED_NAMED]
@@ -55,12 +81,13 @@ class IdleWait:
     async def _wait(self, finish_s: float) -> None:
         now_s = self.timeline.clock.monotonic_s
         open_s = await self.on_service(lambda service: service.nfs.nfsd.lease_s()) - LEASE_MARGIN_S
-        upkeep_s, until_s = now_s(), now_s() + open_s - finish_s
+        until_s = now_s() + open_s - finish_s
         if not await self.gate.limit(self.volume, open_s):  # I3
             raise HaError("hactl-nodewatch has not confirmed when it will close the gate")
         await self.on_service(lambda service: service.address.withhold_renewals())
         while self.wanted and self.gate.admits(self.volume) and await self._look() and now_s() < until_s:
-            if now_s() >= upkeep_s:
-                upkeep_s = now_s() + UPKEEP_S
-                await self.upkeep()
-            await asyncio.sleep(LOOK_S)
+            await self._rest()
+
+
+def _unreached(earlier: set[str], service: VolumeService) -> set[str]:
+    return service.nfs.unreached(earlier)

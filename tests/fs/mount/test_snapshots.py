@@ -85,6 +85,7 @@ class Node:
         self.mounts = {str(tmp_path / "v1"): "data"}
         self.reader: subprocess.Popen[bytes] | None = None
         monkeypatch.setattr(_snapshots, "SRV", tmp_path)
+        (tmp_path / "v1").mkdir()
         monkeypatch.setattr(_snapshots, "run", self.run)
         monkeypatch.setattr(_device, "mapped", lambda prefix: self.mapped)
         monkeypatch.setattr(_device, "device_number", lambda device: device.removeprefix(f"/dev/mapper/{PREFIX}"))

@@ -25,7 +25,7 @@ def roster_with_silent_client(silent_s: int, *, in_grace: bool) -> tuple[ClientR
         in_grace=lambda: in_grace,
         expire=expired.append,
     )
-    tracker = Mock(read=lambda: Recorded(done={b"d": b""}, before={b"c": b"", b"d": b""}))
+    tracker = Mock(read=lambda: Recorded(done={b"d": b""}, before={b"c": b"", b"d": b""}), idle_clients=IdleClients)
     return ClientRoster(server, tracker, grace_s=10), expired
 
 

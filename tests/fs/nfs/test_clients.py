@@ -49,6 +49,7 @@ def status(done: set[bytes]) -> GraceStatus:
 
 def test_client_is_read_from_the_kernels_text() -> None:
     assert clients.parse_client("3", INFO, STATES) == Client(
+        client_id=0x13BF10636B01D2D5,
         entry="3",
         name=b"Linux NFSv4.2 c1",
         address="10.77.1.21",

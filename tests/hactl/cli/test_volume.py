@@ -75,7 +75,7 @@ def test_a_move_says_for_whom_it_waits(daemon):
     waiting = {**VOLUME, "state": "leaving", "move_awaits": ["kvm1 (10.0.0.7)"]}
     daemon["status"] = {"ok": True, "result": {**STATE, "volumes": [waiting]}}
     daemon["move"] = {"ok": True, "result": {"target": "n2"}}
-    assert "waits for the idle lock holders kvm1 (10.0.0.7)" in run("volume", "move", "v1", "--timeout", "0").stderr
+    assert "waits for the silent clients kvm1 (10.0.0.7)" in run("volume", "move", "v1", "--timeout", "0").stderr
 
 
 def test_an_unknown_volume_or_node_is_a_usage_error(daemon: dict[str, Any]) -> None:

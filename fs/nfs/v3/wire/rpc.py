@@ -32,11 +32,11 @@ class MalformedXdr(ValueError):
 class XdrReader:
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._offset = 0
+        self.offset = 0
 
     def fixed(self, length: int) -> bytes:
-        start, self._offset = self._offset, self._offset + length + -length % 4
-        if self._offset > len(self._data):
+        start, self.offset = self.offset, self.offset + length + -length % 4
+        if self.offset > len(self._data):
             raise MalformedXdr("the message ends too early")
         return self._data[start : start + length]
 

@@ -60,6 +60,13 @@ class Server:
     def now_s(self):
         return self.time_s
 
+    def lease_s(self):
+        return 10
+
+    def renew(self, clients):
+        for client in clients:
+            self.stamps[client.name], self.status[client.name] = self.time_s, "confirmed"
+
     def dormancy_allowed(self):
         return self.allowed
 
@@ -108,13 +115,24 @@ def test_an_occasional_client_seldom_waits_for_a_slow_disk(write_s, waits):
     assert not server.disk.may_reclaim
 
 
-def test_busy_clients_cause_no_writes_and_dormant_ones_no_work():
+def test_busy_clients_cause_no_writes():
     server = Server({A: Holding.OPENS, B: Holding.NOTHING})
     server.wait(30, busy=[A, B])
     assert server.writes == 0
     server.holdings[A] = Holding.NOTHING
     server.wait(3)
-    assert server.keeper.wait_s() > AUDIT_S / 2 and not server.disk.may_reclaim
+    assert not server.disk.may_reclaim
+
+
+def test_a_dormant_client_costs_one_audit_and_one_look_at_its_lease_in_ten_seconds():
+    server = Server({A: Holding.NOTHING})
+    server.wait(3)
+    rounds, until_s = 0, server.time_s + 70
+    while server.time_s < until_s:
+        server.time_s += server.keeper.wait_s()
+        server.keeper.tend([])
+        rounds += 1
+    assert rounds <= 70 / AUDIT_S + 70 / 8 + 2
 
 
 @pytest.mark.parametrize(("name", "holding"), [(A, Holding.OPENS), (OTHER, Holding.NOTHING)])

@@ -17,9 +17,6 @@ class OldServer(Server):
         found = super().info(entry)
         return found if found.name == B else found._replace(version="4.0")
 
-    def lease_s(self):
-        return LEASE_S
-
     def renewing(self, seconds, *names):
         for _ in range(seconds):
             self.stamps.update(dict.fromkeys(names, self.time_s))

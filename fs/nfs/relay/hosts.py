@@ -1,0 +1,134 @@
+"""Which hosts are relayed, and until when (pure).
+
+The relay listens on nfsd's port with SO_REUSEPORT, and a program in the kernel chooses between the two listeners by the
+last 32 bits of the source address. Those bits are a host's *key*. Without the relay's listener, nfsd gets everything.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from fs.peers import NfsClient
+
+RETURNING = "returning-clients"
+"""The file in the volume's run directory that has the `Returning` for the next nfsd."""
+HOSTS_MAX = 512
+"""The kernel limits the size of the program. Hosts with open files come first."""
+QUIET_S = 20.0
+"""A host that has begun to send requests is relayed for this long after its last reclaim. See `grace.UNFINISHED_S`."""
+OTHERS_S = 0.3
+"""A doubtful removal waits this long for the doubtful requests of the other hosts."""
+_SESSIONLESS = b"Linux NFSv4.0"
+_NETWORK, _INTERFACE, _LOOPBACK = 0xFFF00000, 0xFFFFF008, 1  # SKF_NET_OFF, SKF_AD_OFF + SKF_AD_IFINDEX
+_KEY_AT = {4: 12, 6: 20}
+_LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
+
+
+class Returning(NamedTuple):
+    """What hactld tells the recorder before it starts nfsd."""
+
+    ip_version: int
+    any_port: bool
+    """An export accepts requests from unprivileged ports."""
+    clients: Mapping[bytes, NfsClient]
+    stalled: Mapping[str, float]
+    clock_ms: int | None = None
+    """For both, see `peers.Seen`."""
+
+    def encode(self) -> bytes:
+        clients = {name.hex(): client for name, client in self.clients.items()}
+        return json.dumps([self.ip_version, self.any_port, clients, self.stalled, self.clock_ms]).encode()
+
+    @staticmethod
+    def decode(data: str) -> Returning:
+        ip_version, any_port, clients, stalled, clock_ms = json.loads(data)
+        clients = {bytes.fromhex(name): NfsClient(*client) for name, client in clients.items()}
+        return Returning(ip_version, any_port, clients, stalled, clock_ms)
+
+
+def key_of(address: str) -> int:
+    return int(ipaddress.ip_address(address)) & 0xFFFFFFFF
+
+
+def program(ip_version: int, keys: Iterable[int], result: int) -> list[tuple[int, int, int, int]]:
+    """Classic BPF that returns `result` for the packets of these hosts, and otherwise 0.
+
+    The relay's own connections have the same addresses, but arrive on the loopback interface."""
+    code = [(_LOAD, 0, 0, _INTERFACE), (_IF_EQUAL, 0, 1, _LOOPBACK), (_RETURN, 0, 0, 0)]
+    code.append((_LOAD, 0, 0, _NETWORK + _KEY_AT[ip_version]))
+    for key in keys:
+        code += [(_IF_EQUAL, 0, 1, key), (_RETURN, 0, 0, result)]
+    return [*code, (_RETURN, 0, 0, 0)]
+
+
+@dataclass(slots=True)
+class _Host:
+    clients_left: int = 0
+    heard_s: float | None = None
+    """When it last heard from the previous server, if that is known."""
+    has_connected: bool = False
+    has_shown: bool = False
+    """Its first requests have been answered, or it is not expected soon."""
+    until_s: float | None = None
+
+
+class RelayedHosts:
+    """A dormant client has nothing to reclaim, and no request in flight unless its replies were stalled."""
+
+    def __init__(self, returning: Returning, dormant: Collection[bytes]) -> None:
+        self._hosts: dict[int, _Host] = {}
+        by_address: dict[str, list[bytes]] = {}
+        for name, client in sorted(returning.clients.items(), key=lambda item: -item[1].opens):
+            if not name.startswith(_SESSIONLESS) and not ipaddress.ip_address(client.address).is_link_local:
+                by_address.setdefault(client.address, []).append(name)
+        for address, names in by_address.items():
+            stalled_s = returning.stalled.get(address)
+            if (stalled_s is not None or any(name not in dormant for name in names)) and len(self._hosts) < HOSTS_MAX:
+                host = self._hosts.setdefault(key_of(address), _Host())
+                host.clients_left += len(names)
+                host.heard_s, host.has_shown = stalled_s, stalled_s is not None
+
+    def __contains__(self, key: int) -> bool:
+        return key in self._hosts
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._hosts)
+
+    def __len__(self) -> int:
+        return len(self._hosts)
+
+    def connected(self, key: int, heard_ms: int | None) -> None:
+        """`heard_ms` is what `echoes.py` has found. It counts at the first connection, and the earlier time wins."""
+        if (host := self._hosts.get(key)) and not host.has_connected:
+            host.has_connected = True
+            if heard_ms is not None:
+                host.heard_s = min(heard_ms / 1000, host.heard_s or math.inf)
+
+    def heard_ns(self, key: int) -> int | None:
+        host = self._hosts.get(key)
+        return None if host is None or host.heard_s is None else int(host.heard_s * 10**9)
+
+    @property
+    def all_shown(self) -> bool:
+        return all(host.has_shown for host in self._hosts.values())
+
+    def show(self, key: int) -> None:
+        if host := self._hosts.get(key):
+            host.has_shown = True
+
+    def request(self, key: int, now_s: float, *, reclaims: bool = False, completes: bool = False) -> bool:
+        """Takes note of a request. Returns whether it releases the host, which changes the program."""
+        if (host := self._hosts.get(key)) is None:
+            return False
+        if reclaims or host.until_s is None:
+            host.until_s = now_s + QUIET_S
+        host.clients_left -= completes
+        if host.clients_left > 0 and now_s < host.until_s:
+            return False
+        del self._hosts[key]
+        return True
