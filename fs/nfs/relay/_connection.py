@@ -136,15 +136,18 @@ class RelayedConnection:
 
     def _pass_reply(self, reply: bytes) -> None:
         request = None if calls.is_call(reply) else self._running.pop(calls.xid(reply), None)
-        if isinstance(request, Removal | ExclusiveCreation) and calls.is_bad_session(reply):
+        if not calls.is_bad_session(reply):
+            self._reply(reply)
+            return
+        if isinstance(request, Removal | ExclusiveCreation):
             self._shared.note_doubtful(self, request)
-            if isinstance(request, Removal):
-                if self._may_repeat(request):
-                    self._held.append((request, reply))
-                    self._held_until_s = time.monotonic() + OTHERS_S
-                    return
-                reply = request.refusal
-        self._reply(reply)
+        if not isinstance(request, Removal):
+            self._reply(reply, request)
+        elif self._may_repeat(request):
+            self._held.append((request, reply))
+            self._held_until_s = time.monotonic() + OTHERS_S
+        else:
+            self._reply(request.refusal, request)
 
     def _decide_held(self) -> None:
         all_shown = False
@@ -153,11 +156,13 @@ class RelayedConnection:
         if all_shown or time.monotonic() >= self._held_until_s:
             while self._held:
                 removal, reply = self._held.pop()
-                self._reply(reply if self._may_repeat(removal) else removal.refusal)
+                self._reply(reply if self._may_repeat(removal) else removal.refusal, removal)
 
     def _may_repeat(self, removal: Removal) -> bool:
         return self._shared.may_repeat(self, self._key, removal, self._files)
 
-    def _reply(self, reply: bytes) -> None:
+    def _reply(self, reply: bytes, doubtful: Request | None = None) -> None:
+        for directory in calls.changed_directories(doubtful):
+            self._files.count_change(directory)
         self._client.socket.sendall(reply)
         self._has_replied = True

@@ -6,6 +6,7 @@ import errno
 import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 from fs.kernel import _libc
 from fs.nfs.relay.calls import Entry
@@ -32,6 +33,14 @@ class ExportedFiles:
         if file_type == _EXPORT_ROOT:
             return _libc.Descriptor(os.open(export, os.O_PATH | os.O_CLOEXEC))
         return _libc.Descriptor(_libc.open_by_handle(self._root, file_type, handle[end:], os.O_PATH | os.O_CLOEXEC))
+
+    def count_change(self, directory: bytes) -> None:
+        """Advances the change attribute of a directory, which is a counter on the disk.
+
+        Other clients may have seen the value after an operation that the crash has undone. Its repeat would lead to the
+        same value again, so they would keep the names that they have cached in between until the next change."""
+        with suppress(OSError), self.open(directory) as opened:
+            os.chown(".", -1, -1, dir_fd=opened)
 
     def now_ns(self) -> int:
         return time.time_ns()

@@ -12,8 +12,8 @@ from fs.nfs.v3.wire.rpc import LAST_FRAGMENT, MalformedXdr, XdrReader, numbers, 
 _CALL, _REPLY = 0, 1
 _COMPOUND_CALL = numbers(_CALL, 2, 100003, 4, 1)
 _ACCEPTED_REPLY = numbers(_REPLY, 0, 0, 0, 0)
-_ACCESS, _GETATTR, _GETFH, _OPEN, _PUTFH, _REMOVE, _RENAME, _SAVEFH = 3, 9, 10, 18, 22, 28, 29, 32
-_SEQUENCE, _RECLAIM_COMPLETE = 53, 58
+_ACCESS, _CREATE, _GETATTR, _GETFH, _LINK, _OPEN, _PUTFH, _REMOVE, _RENAME = 3, 6, 9, 10, 11, 18, 22, 28, 29
+_SAVEFH, _SEQUENCE, _RECLAIM_COMPLETE = 32, 53, 58
 _NOENT, _BADSESSION = 2, 10052
 _RESTART_RECLAIM_NEEDED = 0x100
 _CLAIM_NULL, _CLAIM_PREVIOUS = 0, 1
@@ -43,6 +43,10 @@ class ExclusiveCreation(NamedTuple):
     verifier: bytes
 
 
+class OtherCreation(NamedTuple):
+    directory: bytes
+
+
 class Reclaim(NamedTuple):
     """An OPEN with CLAIM_PREVIOUS. `without_mode` is the same request, except that it does not ask for the mode."""
 
@@ -55,7 +59,16 @@ class ReclaimComplete(NamedTuple):
     pass
 
 
-Request = Removal | ExclusiveCreation | Reclaim | ReclaimComplete
+Request = Removal | ExclusiveCreation | OtherCreation | Reclaim | ReclaimComplete
+
+
+def changed_directories(request: Request | None) -> set[bytes]:
+    match request:
+        case Removal(entry, target):
+            return {entry.directory, (target or entry).directory}
+        case ExclusiveCreation(Entry(directory)) | OtherCreation(directory):
+            return {directory}
+    return set()
 
 
 def message_bytes(stream: bytes | bytearray) -> int:
@@ -117,6 +130,8 @@ def _parse_operations(call: bytes, reader: XdrReader, tag: bytes, count: int) ->
             return Removal(_entry(current, reader), None, refusal(operation))
         elif operation == _RENAME:
             return Removal(_entry(saved, reader), _entry(current, reader), refusal(operation))
+        elif operation in (_CREATE, _LINK):
+            return OtherCreation(current)
         elif operation == _OPEN:
             return _parse_open(call, reader, current, left)
         else:
@@ -136,15 +151,15 @@ def _parse_open(call: bytes, reader: XdrReader, handle: bytes, operations_left: 
     _seqid, access, deny, _client = reader.number(), reader.number(), reader.number(), reader.fixed(8)
     reader.opaque(_FIELD_BYTES)
     verifier = None
-    if reader.number():
+    if creates := reader.number():
         if (how := reader.number()) in (_EXCLUSIVE, _EXCLUSIVE_WITH_ATTRIBUTES):
             verifier = reader.fixed(8)
         if how != _EXCLUSIVE:
             reader.fixed(4 * min(reader.number(), _BITMAP_WORDS))
             reader.opaque(_HEAD_BYTES)
     claim = reader.number()
-    if claim == _CLAIM_NULL and verifier is not None:
-        return ExclusiveCreation(_entry(handle, reader), verifier)
+    if claim == _CLAIM_NULL and creates:
+        return OtherCreation(handle) if verifier is None else ExclusiveCreation(_entry(handle, reader), verifier)
     if claim != _CLAIM_PREVIOUS:
         return None
     reader.number()

@@ -349,6 +349,24 @@ def a_file_that_the_previous_server_created_after_its_last_segment_is_spared(sce
     assert exchange(ends, remove(b"known"), BADSESSION) == reply(1, BADSESSION)
 
 
+def the_directory_of_a_doubtful_request_counts_a_change(scene):
+    (directory := scene.top / "directory").mkdir(0o2755)
+    scene.start(scene.a)
+    ends, handle = scene.connect(scene.a), scene.handle("directory")
+    unchecked = opening(handle, numbers(1, 0, 0, 0, 0) + opaque(b"x"))
+    operations = numbers(6), numbers(11), numbers(28) + opaque(b"x")
+    for call in (unchecked, *(compound(1, putfh(handle), operation) for operation in operations)):
+        before = directory.stat()
+        while time.clock_gettime_ns(5) <= before.st_ctime_ns:
+            time.sleep(0.001)
+        exchange(ends, call, 10013)
+        assert directory.stat().st_ctime_ns == before.st_ctime_ns
+        exchange(ends, call, BADSESSION)
+        after = directory.stat()
+        assert after.st_ctime_ns > before.st_ctime_ns
+        assert (after.st_mode, after.st_mtime_ns) == (before.st_mode, before.st_mtime_ns)
+
+
 def nfsd_gets_all_connections_when_the_relay_has_ended(scene):
     scene.start(scene.a)
     scene.relays.stop()
@@ -389,6 +407,7 @@ def _play(story, top, version):
         (a_removal_waits_for_the_doubtful_requests_of_other_hosts, 4),
         (a_file_that_the_previous_server_created_after_its_last_segment_is_spared, 4),
         (a_file_that_the_previous_server_created_after_its_last_segment_is_spared, 6),
+        (the_directory_of_a_doubtful_request_counts_a_change, 4),
         (nfsd_gets_all_connections_when_the_relay_has_ended, 4),
         (a_loan_that_a_crash_has_left_is_taken_back_unless_the_mode_has_changed, 4),
     ],
