@@ -15,7 +15,7 @@ from hwlab.bench.figures import Figures, as_json, as_text
 from hwlab.cluster import faults, setup
 from hwlab.errors import LabError, LabLost, PreconditionError, TopologyError
 from hwlab.image.build import ensure_image
-from hwlab.image.package import RELEASES
+from hwlab.image.package import RELEASES, ensure_commit
 from hwlab.machines import topology
 from hwlab.machines.open import all_labs, open_lab, remove_lab
 from hwlab.machines.protocols import Host, Lab, PowerState
@@ -155,10 +155,28 @@ def fault(context: Context, kind: str, host: str) -> None:
 @click.option("--runs", default=1, show_default=True, type=click.IntRange(min=1), help="Number of runs.")
 @click.option("--duration", "duration_s", type=click.FloatRange(min=1), help="Duration in seconds, for timed drills.")
 @click.option("--rounds", default=100, show_default=True, type=click.IntRange(min=1), help="Faults, for `sleepers`.")
-@click.option("--seed", default=1, show_default=True, help="Random seed of the first run, for `sleepers`.")
+@click.option("--seed", default=1, show_default=True, help="Seed of the first run, for `sleepers` and `programs`.")
+@click.option("--moves", default=10, show_default=True, type=click.IntRange(min=0), help="Moves, for `programs`.")
+@click.option("--crashes", default=5, show_default=True, type=click.IntRange(min=0), help="Crashes, for `programs`.")
+@click.option(
+    "--long-cuts", default=0, type=click.IntRange(min=0), help="Pairs of long cuts of a lock holder, for `programs`."
+)
+@click.option("--strict", is_flag=True, help="Excuse no false error after a crash, for `programs`.")
+@click.option("--keep-going", is_flag=True, help="Play all rounds despite violations, for `programs`.")
+@click.option("--release", default="this", show_default=True, help="`this`, `previous` or a commit, for `programs`.")
 @_out_option("build/drills")
 @click.pass_obj
-def drill(context: Context, name: str, runs: int, duration_s: float | None, rounds: int, seed: int, out: Path) -> None:
+def drill(
+    context: Context,
+    name: str,
+    runs: int,
+    duration_s: float | None,
+    rounds: int,
+    seed: int,
+    release: str,
+    out: Path,
+    **settings: Any,
+) -> None:
     """Run a drill and check its result. This starts the lab if necessary.
 
     Exit codes: 0 valid, 1 invalid, 2 could not start, 3 unknown.
@@ -167,9 +185,17 @@ def drill(context: Context, name: str, runs: int, duration_s: float | None, roun
     from hwlab.cluster.stage import LabStage
     from hwlab.runner import scripted
     from hwlab.runner.drillfile import load_drill
+    from hwlab.runner.programs import drill as programs
+    from hwlab.runner.programs.plan import Settings
     from hwlab.runner.series import run_drill, say
     from hwlab.runner.sleepers import drill as sleepers
 
+    if name == programs.NAME:
+        lab = open_lab(context.lab, None if open_lab(context.lab).exists() else programs.TOPOLOGY)
+        stage = LabStage(lab, RELEASES.get(release) or ensure_commit(release))
+        verdict, report = programs.play(stage, say, out, Settings(seed=seed, **settings), runs)
+        context.show(report, f"{name}: {verdict.name.lower()}")
+        sys.exit(verdict)
     if name == sleepers.NAME:
         stage = LabStage(open_lab(context.lab))
         verdict, report = sleepers.play(stage, say, out, runs=runs, rounds=rounds, seed=seed)
@@ -346,10 +372,11 @@ def list_(context: Context) -> None:
     """List labs, drills, topologies and faults."""
     from hwlab.bench import lun_race
     from hwlab.runner.drillfile import names
+    from hwlab.runner.programs import drill as programs
     from hwlab.runner.scripted import SCRIPTED
     from hwlab.runner.sleepers import drill as sleepers
 
-    drills = sorted([lun_race.NAME, sleepers.NAME, *SCRIPTED, *names()])
+    drills = sorted([lun_race.NAME, programs.NAME, sleepers.NAME, *SCRIPTED, *names()])
     value = {
         "labs": all_labs(),
         "drills": drills,
