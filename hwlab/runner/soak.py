@@ -37,8 +37,6 @@ MOVE = "move"
 """Beside the faults: an administrator moves the volume."""
 ALSO_ON_TARGET = ("kill", "cut-storage")
 ONLY_ON_TARGET = ("hang-foreign-lun", "volatile")
-WITHOUT_HACTLD = ("stop-daemon", "hang-controller")
-"""After these faults, a primary serves without hactld until another node is ready."""
 SEVERAL_PATHS = ("cut-path", "renew-path")
 """Only where a node has more than one path."""
 CLIENT_NETWORK = ("clients-down", "clients-unplug")
@@ -134,9 +132,6 @@ def choose(
     if chosen.get(TARGET) == "volatile":
         # Alone: an old owner that thaws writes to a disk that forgot its fence (docs/manual/checks.md).
         return [("volatile", TARGET)]
-    if chosen.get(TARGET) in ALSO_ON_TARGET and chosen.get("primary") in WITHOUT_HACTLD:
-        # Only hactld keeps clients from the I/O errors that follow the lab's timeout of 5 s (docs/manual/timing.md).
-        del chosen["primary"]
     if ALL_NODES in chosen:
         return [(chosen[ALL_NODES], ALL_NODES)]
     # The move comes first: its command ends before the fault meets what it set in motion. So does a fault of the

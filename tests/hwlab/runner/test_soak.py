@@ -45,10 +45,6 @@ def test_every_kind_of_fault_is_drawn_alone_and_with_another_one() -> None:
         assert missing == (set() if number == 1 else {"volatile"})
 
 
-def test_the_target_is_not_taken_from_a_primary_that_serves_without_hactld():
-    assert soak.draw(1799170535, 1, client_network=True).title == "kill target"
-
-
 @pytest.mark.parametrize(
     ("topology", "missing"), [("local", set(soak.OF_DISK)), ("localdm", {"unplug-disk"}), ("localbus", set())]
 )
