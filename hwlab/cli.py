@@ -168,6 +168,7 @@ def fault(context: Context, kind: str, host: str) -> None:
 @click.pass_obj
 def drill(
     context: Context,
+    /,
     name: str,
     runs: int,
     duration_s: float | None,
@@ -192,6 +193,8 @@ def drill(
 
     if name == programs.NAME:
         lab = open_lab(context.lab, None if open_lab(context.lab).exists() else programs.TOPOLOGY)
+        if obstacle := programs.obstacle(lab.topology):
+            raise PreconditionError(f"drill {name} needs {obstacle}: use another --lab")
         stage = LabStage(lab, RELEASES.get(release) or ensure_commit(release))
         verdict, report = programs.play(stage, say, out, Settings(seed=seed, **settings), runs)
         context.show(report, f"{name}: {verdict.name.lower()}")
@@ -232,6 +235,7 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
     from hwlab.cluster.stage import LabStage
     from hwlab.runner import soak as soaking
     from hwlab.runner.orders import has_live_timing
+    from hwlab.runner.programs import drill as programs
     from hwlab.runner.series import say
 
     lab = open_lab(context.lab, name or (None if open_lab(context.lab).exists() else soaking.TOPOLOGY))
@@ -244,6 +248,7 @@ def soak(context: Context, hours: float, seed: int, first: int, out: Path, name:
     possible = {"several_paths": paths, "client_network": apart, "live_timing": has_live_timing(lab.topology)}
     possible["snapshots"] = bool(lab.topology.volume and lab.topology.volume.snapshots)
     possible["stock_hosts"] = any(host.system for host in lab.topology.hosts.values())
+    possible["real_programs"] = programs.obstacle(lab.topology) is None
     legs = lab.topology.volume.local_disks if lab.topology.volume else ()
     ended = soaking.soak(stage, seed, hours, out / context.lab, say, first=first, local_disks=legs, **possible)
     context.show(dataclasses.asdict(ended), soaking.as_text(ended))

@@ -3,7 +3,7 @@
 A round breaks one thing or two, lets that last for a while, and takes it away again: the power is back, the link is
 healed, the process runs. The cluster must then serve, lose nothing and have every node ready again without help, within
 READY_S. In some rounds an administrator's order is in force meanwhile (orders.py). The same seed draws the same rounds,
-and each can be played without those before it.
+and each can be played without those before it. Some rounds end with a short run of the drill `programs`.
 """
 
 import itertools
@@ -18,6 +18,7 @@ from typing import Any
 from hwlab.checker.history import RunVerdict
 from hwlab.cluster.faults import FAULTS, REPAIRS
 from hwlab.cluster.local_disks import FALLIBLE, PLUGGABLE
+from hwlab.errors import LabError
 from hwlab.machines.protocols import Stage
 from hwlab.paths import LogFunction
 from hwlab.report import page, timeline
@@ -27,6 +28,8 @@ from hwlab.runner import orders
 from hwlab.runner.drillfile import LIGHT, Drill, parse
 from hwlab.runner.evidence import collect
 from hwlab.runner.orders import Step
+from hwlab.runner.programs import drill as programs
+from hwlab.runner.programs.plan import Settings
 from hwlab.runner.series import DrillExit, play_once
 
 SERVED_S = 120.0
@@ -92,6 +95,8 @@ UNKNOWN_MAX = 3
 """After so many unknown rounds in a row the lab itself is broken."""
 ORDER_EVERY = 3
 """A round whose number is a multiple of this gives an order."""
+PROGRAMS_EVERY = 5
+"""A round whose number is a multiple of this ends with real programs, under faults of their own."""
 MAY_LAPSE = ("lossy", "busy", "freeze-fs", "cut-storage", "hang-storage", "cut-replication", *CLIENT_NETWORK)
 """These faults, and those of the target, can keep the writer from renewing its NFS lease while the floating IP is open.
 In every other round it must keep its lock, however long the outage lasts."""
@@ -254,6 +259,7 @@ def soak(
     local_disks: Sequence[str] = (),
     snapshots: bool = False,
     stock_hosts: bool = False,
+    real_programs: bool = False,
 ) -> SoakResult:
     """Play rounds on a healthy lab until the time is over or one is invalid. After that the lab is left as it is."""
     result = SoakResult(soak=seed, commit=commit())
@@ -274,6 +280,11 @@ def soak(
         if verdict is RunVerdict.VALID:
             shown = f"round {number}: valid: {drill.title}; longest stall {played.judgement.stall_ms or 0:.0f} ms"
         print(shown, flush=True)
+        folder = out_dir / f"{seed}-{number}"
+        if real_programs and verdict is RunVerdict.VALID and number % PROGRAMS_EVERY == 0:
+            verdict, shown = play_programs(stage, seed, number, folder / programs.NAME, log)
+            result.faults[programs.NAME] = result.faults.get(programs.NAME, 0) + 1
+            print(shown, flush=True)
         unknown = unknown + 1 if verdict is RunVerdict.UNKNOWN else 0
         result.rounds += 1
         result.unknown += verdict is RunVerdict.UNKNOWN
@@ -282,7 +293,6 @@ def soak(
             result.faults[kind] = result.faults.get(kind, 0) + 1
         result.hours = round((time.time() - began) / 3600, 3)
         if verdict is RunVerdict.INVALID or unknown == UNKNOWN_MAX:
-            folder = out_dir / f"{seed}-{number}"
             result.failed, result.exit, result.evidence = True, DrillExit[verdict.name], str(folder)
             # Everything that is needed to understand the round, in one folder.
             page.write(
@@ -300,6 +310,17 @@ def soak(
         if result.hours >= hours:
             break
     return result
+
+
+def play_programs(stage: Stage, seed: int, number: int, folder: Path, log: LogFunction) -> tuple[RunVerdict, str]:
+    """Returns the verdict and its description."""
+    settings = Settings(seed=random.Random(f"{seed}/{number}").getrandbits(32), moves=3, crashes=1)
+    try:
+        entry = programs.run_once(stage, log, folder, settings)
+    except LabError as error:
+        return RunVerdict.UNKNOWN, f"round {number}: unknown: the programs could not start: {error}"
+    headline = f"round {number}: {entry['verdict']}: programs with seed {settings.seed}; {entry['seen']}"
+    return entry["verdict"], "\n".join([headline, *entry["reasons"]])
 
 
 def as_text(result: SoakResult) -> str:

@@ -37,15 +37,17 @@ all: one.out two.out three.out four.out
 """
 COMMANDS = {
     "tar": f"tar -xf {LOCAL}/source.tar",
-    "cp": f"cp -a {SOURCE} first && cp -a first/a second",
-    "rsync": f"rsync -aH {SOURCE}/ copy && rsync -a --delete {SOURCE}/a/ copy",
+    "cp": f"cp -a {SOURCE} first; cp -a first/a second",
+    "rsync": f"rsync -aH {SOURCE}/ copy; rsync -a --delete {SOURCE}/a/ copy",
     "make": f"make -s -j4 -f {LOCAL}/Makefile",
     # The index contains inode numbers and times.
-    "git": f"""git init -q --template= -b main . && cp -r {SOURCE}/a . && git add . && git commit -qm one
-        git mv a/0 moved && git commit -qm two && git fsck --strict && git status --short && rm .git/index""",
+    "git": f"""git init -q --template= -b main .; cp -r {SOURCE}/a .; git add .; git commit -qm one
+        git mv a/0 moved; git commit -qm two; git fsck --strict; git status --short; rm .git/index
+        git init -q --template= --bare -b main bare; git -c core.fsync=all push -q bare main""",
     "pip": f"""TMPDIR=$PWD python3 -m pip install --quiet --no-index --no-cache-dir --disable-pip-version-check \
         --no-compile --target site {WHEEL}""",
 }
+"""These scripts run with `sh -e`."""
 
 
 def create_inputs() -> None:
@@ -75,7 +77,7 @@ def create_inputs() -> None:
 
 def listing(tree: Path) -> "dict[str, str]":
     """Returns the type, the mode, the number of links and the contents of everything in a directory."""
-    found = {}
+    found: dict[str, str] = {}
     for path in tree.iterdir():
         status = path.lstat()
         if stat.S_ISDIR(status.st_mode):

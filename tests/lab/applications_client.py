@@ -9,7 +9,6 @@ import json
 import os
 import re
 import select
-import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -17,14 +16,12 @@ import threading
 from contextlib import contextmanager
 from pathlib import Path
 
-HOST = os.uname().nodename
 IMAGE = "guest.qcow2"
 STAMP_EVERY_BYTES = 4096
 QEMU = (
     *("qemu-system-x86_64", "-accel", "tcg,tb-size=16", "-m", "16", "-nodefaults", "-display", "none"),
     *("-monitor", "stdio", "-drive", f"file={IMAGE},format=qcow2,if=virtio,cache=directsync,werror=report"),
 )
-SQLITE_LOCK_WAIT_S = 120
 printing = threading.Lock()
 
 
@@ -100,37 +97,6 @@ def intruder_load():
             report(error=done.stderr.strip())
 
 
-def sqlite_database():
-    database = sqlite3.connect("shared.sqlite", timeout=SQLITE_LOCK_WAIT_S, isolation_level=None)
-    database.execute("PRAGMA synchronous = EXTRA")
-    return database
-
-
-def sqlite_load():
-    """Two hosts share the database. Its default rollback journal is created and deleted in each transaction."""
-    database = sqlite_database()
-    database.execute("CREATE TABLE IF NOT EXISTS records (position INTEGER, name TEXT, filler BLOB)")
-    for number in numbers(0.15):
-        try:
-            database.execute("BEGIN IMMEDIATE")
-            database.execute(
-                "INSERT INTO records SELECT count(*), ?, randomblob(500) FROM records", [f"{HOST}-{number}"]
-            )
-            database.execute("COMMIT")
-            report(ok=f"{HOST}-{number}")
-        except sqlite3.Error as error:
-            report(error=f"{error.sqlite_errorname}: {error}")
-            database.rollback()
-
-
-def sqlite_check():
-    database = sqlite_database()
-    assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-    rows = database.execute("SELECT position, name FROM records ORDER BY rowid").fetchall()
-    assert [position for position, _ in rows] == list(range(len(rows))), "two transactions overlapped"
-    return [name for _, name in rows]
-
-
 def postgres_program(name):
     return str(max(Path("/usr/lib/postgresql").glob(f"*/bin/{name}")))
 
@@ -184,49 +150,6 @@ def postgres_check():
         run(postgres_program("pg_amcheck"), "--install-missing", "--heapallindexed", "--host", sockets, "postgres")
         cursor.execute("SELECT number FROM records")
         return [number for (number,) in cursor]
-
-
-def git(*words):
-    return run("git", "-c", "user.name=drill", "-c", "user.email=drill@example.org", *words)
-
-
-def git_load():
-    """A commit counts once it is pushed. The working tree and the bare repository are both on the volume."""
-    for repository, options in (("work", ()), ("bare.git", ("--bare",))):
-        git("init", "--quiet", "--initial-branch=main", *options, repository)
-        git("-C", repository, "config", "core.fsync", "all")
-    for number in numbers(0.2):
-        try:
-            Path(f"work/file{number % 10}").write_text(f"{number}\n")
-            git("-C", "work", "add", ".")
-            git("-C", "work", "commit", "--quiet", f"--message={number}")
-            git("-C", "work", "push", "--quiet", "../bare.git", "main")
-            report(ok=git("-C", "work", "rev-parse", "HEAD"))
-        except (ProgramFailed, OSError) as error:
-            report(error=str(error))
-
-
-def git_check():
-    for repository in ("work", "bare.git"):
-        git("-C", repository, "fsck", "--full", "--strict")
-    return git("-C", "bare.git", "rev-list", "main").split()
-
-
-def modes_load():
-    """Creates a file with write permission and one without, and writes to both at the end."""
-    files = {mode: os.open(f"mode-{mode}", os.O_RDWR | os.O_CREAT | os.O_EXCL, int(mode, 8)) for mode in ("644", "444")}
-    for file in files.values():
-        os.write(file, b"before\n")
-        os.fsync(file)
-    report(ok="opened")
-    sys.stdin.readline()
-    for mode, file in files.items():
-        try:
-            os.write(file, b"after\n")
-            os.fsync(file)
-            report(ok=mode)
-        except OSError as error:
-            report(error=f"{mode}: {error.strerror}")
 
 
 if __name__ == "__main__":

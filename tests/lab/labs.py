@@ -31,6 +31,8 @@ from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import LAN, HostRole
 from hwlab.paths import state_dir
 from hwlab.runner.drillfile import FaultStep, load_drill
+from hwlab.runner.programs import drill as programs
+from hwlab.runner.programs.plan import Settings
 from hwlab.runner.series import DrillExit, run_drill
 from hwlab.runner.sleepers import drill as sleepers
 from tests.release.lanes import LANE_VARIABLE
@@ -326,4 +328,11 @@ def assert_sleepers_valid(lab: Lab, rounds: int) -> None:
         code, report = sleepers.play(LabStage(lab), print, out, rounds=rounds)
         if code is not DrillExit.UNKNOWN:
             break
+    assert code is DrillExit.VALID, report["runs"][-1]["reasons"]
+
+
+def assert_programs_valid(lab: Lab, settings: Settings) -> None:
+    """The same for the drill `programs`. An unknown run is not repeated, because its programs may have hung."""
+    out = Path("build/drills", os.environ.get("PYTEST_XDIST_WORKER", ""))
+    code, report = programs.play(LabStage(lab), print, out, settings)
     assert code is DrillExit.VALID, report["runs"][-1]["reasons"]

@@ -1,7 +1,6 @@
-"""QEMU, PostgreSQL, SQLite and git run as an ordinary user on two clients, through planned moves and failovers."""
+"""QEMU and PostgreSQL run as an ordinary user through planned moves and failovers. test_programs.py has others."""
 
 import json
-import re
 import subprocess
 import threading
 import time
@@ -33,7 +32,7 @@ addresses = {{ mgmt = "10.77.0.22", lan = "10.77.1.22" }}
 """
 PACKAGES = {
     "c1": ["qemu-system-x86", "qemu-utils", "postgresql", "python3-psycopg2"],
-    "c2": ["qemu-system-x86", "qemu-utils", "git"],
+    "c2": ["qemu-system-x86", "qemu-utils"],
 }
 UNUSED_FILES = (
     *(f"./usr/share/{name}" for name in ("doc", "locale", "i18n", "iso-codes", "xml", "perl5")),
@@ -42,12 +41,6 @@ UNUSED_FILES = (
 MOVES = 3
 FAILOVERS = 3
 OPERATIONS_BETWEEN_FAULTS = 3
-REPEATED_OPERATION = re.compile(r"SQLITE_IOERR_DELETE_NOENT|File exists|No such file or directory")
-"""The false errors that docs/manual/applications.md allows after a crash."""
-LOST_FILE = re.compile(r"Input/output error|Bad file descriptor")
-"""A write that is in flight gets the first error, and a later one gets the second."""
-REFUSED_GIT_OBJECT = re.compile(r"state recovery failed for open file \S+/tmp_obj_\w+, error = -13")
-"""A client's kernel logs this if nfsd refuses to reopen an object file, which git creates without write permission."""
 
 
 def argv_of(action):
@@ -159,28 +152,15 @@ def lab(tmp_path_factory):
         yield made
 
 
-def test_a_file_without_write_permission_does_not_stay_open_for_writing(lab):
-    """nfsd checks the mode again when a client reclaims an open file. The manual names this limit."""
-    load = Load(lab.hosts["c1"], "modes")
-    wait_until(lambda: bool(load.results), "the files to be open")
-    server(lab).sh("hactl volume move v1", timeout_s=120)
-    load.end()
-    [error] = load.errors
-    assert load.results == ["opened", "644"] and error.startswith("444: ") and LOST_FILE.search(error)
-    wait_until_serving(lab.topology.volume, lab.with_role(HostRole.NODE))
-
-
 def test_real_programs_keep_their_data_and_a_running_guest_keeps_its_image(lab):
     c1, c2 = lab.hosts["c1"], lab.hosts["c2"]
     volume, nodes = lab.topology.volume, lab.with_role(HostRole.NODE)
     postgres = Load(c1, "postgres")
     await_progress([postgres], timeout_s=400)
     guest = Load(c1, "qemu")
-    git = Load(c2, "git")
-    others = [postgres, Load(c1, "sqlite"), Load(c2, "sqlite"), git]
-    await_progress([guest, *others])
+    await_progress([guest, postgres])
     intruder = Load(c2, "intruder")
-    loads = [guest, intruder, *others]
+    loads = [guest, intruder, postgres]
     await_progress(loads)
 
     def move():
@@ -189,10 +169,9 @@ def test_real_programs_keep_their_data_and_a_running_guest_keeps_its_image(lab):
 
     for _ in range(MOVES):
         play("planned move", move, loads)
-    errors_in_moves = [error for load in loads for error in load.errors]
     for _ in range(FAILOVERS):
         play("failover", lambda: fail_over(lab), loads)
-    in_parallel(Load.end, others)
+    postgres.end()
 
     # The host of a paused guest is an idle client, which learns of a failover only when it renews its NFS lease.
     def guest_host_is_idle():
@@ -217,15 +196,10 @@ def test_real_programs_keep_their_data_and_a_running_guest_keeps_its_image(lab):
     for client in (c1, c2):  # The checks must not read from a client's cache.
         client.sh("umount /mnt/v1")
         mount(client, volume)
-    checked_on = {"qemu": c2, "postgres": c1, "sqlite": c2, "git": c2}
+    checked_on = {"qemu": c2, "postgres": c1}
     found = {program: stored(client, program) for program, client in checked_on.items()}
     for load in loads:
         print(f"{load.name}: {len(load.results)} operations, errors: {load.errors}")
-    for load in (guest, *others):
+    for load in (guest, postgres):
         assert set(load.results) - found[load.program] == set(), f"{load.name} lost acknowledged operations"
     assert (guest.errors, intruder.errors, postgres.errors) == ([], [], [])
-    refused = [error for error in git.errors if LOST_FILE.search(error)]
-    assert len(refused) <= len(REFUSED_GIT_OBJECT.findall(c2.console()))
-    assert [error for error in errors_in_moves if error not in refused] == []
-    in_failovers = [error for load in others for error in load.errors if error not in refused]
-    assert [error for error in in_failovers if not REPEATED_OPERATION.search(error)] == []

@@ -9,7 +9,8 @@ from hwlab.cluster.setup import serve, status, wait_until
 from hwlab.machines.guests import Guest
 from hwlab.machines.topology import HostRole
 from hwlab.runner.drillfile import load_drill
-from tests.lab.labs import WritingClient, assert_all_there, assert_valid, served_lab, server
+from hwlab.runner.programs.plan import Settings
+from tests.lab.labs import WritingClient, assert_all_there, assert_programs_valid, assert_valid, served_lab, server
 
 pytestmark = pytest.mark.lab
 MIB = 1 << 20
@@ -80,6 +81,12 @@ def test_the_volume_and_its_snapshots_survive_the_death_of_either_server(lab):
     wait_until(lambda: client.sh("cat /mnt/v1/.snapshots/*/deleted | uniq") == "old", "the snapshot", every_s=1)
     assert_legs_equal(lab)
     assert not any(kernel_failure(host.console()) for host in lab.hosts.values())
+
+
+@pytest.mark.parametrize("lab", ["local"], indirect=True)
+def test_real_programs_get_no_errors(lab):
+    """This is the short form of test_programs.py. The previous test has enabled snapshots."""
+    assert_programs_valid(lab, Settings(moves=6, crashes=2))
 
 
 @pytest.mark.long

@@ -17,6 +17,7 @@ from hwlab.cluster.setup import wait_until
 from hwlab.errors import LabError, LabLost
 from hwlab.image.archive import run
 from hwlab.machines.protocols import Stage
+from hwlab.machines.topology import SSH, HostRole, Topology
 from hwlab.paths import LogFunction
 from hwlab.report.ledger import commit
 from hwlab.runner.evidence import collect
@@ -39,7 +40,21 @@ SILENT_S = 60.0
 SHRINK_EVERY_S = 10.0
 
 
+def obstacle(topology: Topology) -> str | None:
+    """Returns what the drill needs and the topology lacks."""
+    clients, network = topology.with_role(HostRole.CLIENT), topology.client_network
+    if not clients or clients[0].system or topology.driver == SSH:
+        return "a client with the lab's own image, which has the programs"
+    if network not in clients[0].addresses or topology.networks[network].version != 4:
+        return "a client on the IPv4 network of the floating IP"
+    if not topology.volume or topology.volume.mount_version not in ("4.1", "4.2"):
+        return "a volume that is mounted with NFSv4.1 or NFSv4.2"
+    return None
+
+
 class ProgramsRun:
+    """One run, which drives `workload.py` on the client host."""
+
     def __init__(self, stage: Stage, clients: Sequence[ExtraClient], seed: int) -> None:
         self._stage, self._commands = stage, Commands(stage)
         self._addresses = {client.name: str(client.address.ip) for client in clients}
@@ -80,7 +95,7 @@ class ProgramsRun:
             raise LabLost(f"the workload {self._feed.fate()}")
         for number, plan in enumerate(rounds, start=1):
             log(f"round {number} of {len(rounds)}: {plan}")
-            self._play_round(plan, f"round {number}: {plan}", log)
+            self._play_round(plan, f"{plan} (round {number})", log)
             if not settings.keep_going and any(rules.violations(self.history(), strict=settings.strict)):
                 return []
         self._holders("hold", {client: [list(HOLDS)] for client in self._addresses})

@@ -52,7 +52,7 @@ class Round:
     cut_s: float
 
     def __str__(self) -> str:
-        return f"{self.fault}, {self.client} is {self.condition}"
+        return f"{self.fault} while {self.client} is {self.condition}"
 
 
 def draw(settings: Settings, clients: Sequence[str]) -> list[Round]:

@@ -123,7 +123,7 @@ class History:
 
     def blame(self, what: Observation, problem: str) -> Reason:
         titles = [fault.title for fault in self.faults if fault.from_ns <= what.at_ns]
-        return invalid(f"{what} {problem} ({f'after {titles[-1]}' if titles else 'before any fault'})")
+        return invalid(f"{what} {problem}; last fault: {titles[-1] if titles else 'none'}")
 
 
 def violations(history: History, *, strict: bool = False) -> Iterator[Reason]:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from hwlab.checker.history import unknown
+from hwlab.checker.history import RunVerdict, unknown
 from hwlab.checker.judge import judge
 from hwlab.checker.judgement import Judgement
 from hwlab.cluster.faults import FAULTS, REPAIRS
@@ -151,6 +151,17 @@ def test_a_soak_ends_with_its_first_invalid_round_and_keeps_all_that_was_seen(
     assert "journalctl" in (folder / "n2-journal.txt").read_text()
     assert "/pr" in (folder / "san1-reservations.txt").read_text()
     assert (folder / "report.json").is_file()
+
+
+def test_a_soak_ends_when_its_real_programs_fail(tmp_path, history, monkeypatch):
+    good = history()
+    monkeypatch.setattr(soak, "play_once", lambda *_, heal: RunResult(number=1, history=good, judgement=judge(good)))
+    verdicts = iter((RunVerdict.VALID, RunVerdict.INVALID))
+    entry = {"seen": "", "reasons": ["tar failed"]}
+    monkeypatch.setattr(soak.programs, "run_once", lambda *_: entry | {"verdict": next(verdicts)})
+    told = soak.soak(Stage(tmp_path), 5, 1.0, tmp_path / "out", print, real_programs=True)
+    assert (told.exit, told.rounds, told.faults["programs"]) == (DrillExit.INVALID, 2 * soak.PROGRAMS_EVERY, 2)
+    assert "tar failed" in (Path(told.evidence) / "round.txt").read_text()
 
 
 def test_the_summary_does_not_count_an_unknown_round_as_healed():
