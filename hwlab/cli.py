@@ -161,6 +161,13 @@ def fault(context: Context, kind: str, host: str) -> None:
 @click.option(
     "--long-cuts", default=0, type=click.IntRange(min=0), help="Pairs of long cuts of a lock holder, for `programs`."
 )
+@click.option(
+    "--condition",
+    "conditions",
+    multiple=True,
+    type=click.Choice(["busy", "dormant", "cut", "unanswered"]),
+    help="Draw only this state of a client, for `programs`; repeatable.",
+)
 @click.option("--strict", is_flag=True, help="Excuse no false error after a crash, for `programs`.")
 @click.option("--keep-going", is_flag=True, help="Play all rounds despite violations, for `programs`.")
 @click.option("--release", default="this", show_default=True, help="`this`, `previous` or a commit, for `programs`.")

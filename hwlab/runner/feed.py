@@ -21,7 +21,7 @@ PROBES = PACKAGE_DIR / "runner/probes"
 BOOT = "import json, sys; exec(compile(json.loads(sys.stdin.readline()), 'drill', 'exec'))"
 
 # A script may share code with others; on the host there is nothing to import it from.
-SHARED = re.compile(r"^from hwlab\.scripts\.(\w+) import .*\n", re.M)
+SHARED = re.compile(r"^from hwlab\.([\w.]+) import .*\n", re.M)
 
 StartFunction = Callable[[list[str]], "subprocess.Popen[bytes]"]
 """Starts a command on a host, with pipes for stdin, stdout and stderr."""
@@ -29,7 +29,7 @@ StartFunction = Callable[[list[str]], "subprocess.Popen[bytes]"]
 
 def program(script: Path) -> str:
     """The text of a script, with that of each other script which it imports in the place of the import."""
-    return SHARED.sub(lambda found: (SCRIPTS / f"{found[1]}.py").read_text(), script.read_text())
+    return SHARED.sub(lambda found: (PACKAGE_DIR / f"{found[1].replace('.', '/')}.py").read_text(), script.read_text())
 
 
 def wait(met: Callable[[], bool], deadline_s: float) -> bool:

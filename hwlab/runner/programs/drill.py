@@ -23,10 +23,10 @@ from hwlab.report.ledger import commit
 from hwlab.runner.evidence import collect
 from hwlab.runner.feed import run_script
 from hwlab.runner.programs import rules
+from hwlab.runner.programs.jobs import HOLDS
 from hwlab.runner.programs.plan import Condition, Fault, Round, Settings, draw
 from hwlab.runner.series import DrillExit
 from hwlab.runner.sleepers.drill import PATIENCE_S, Commands
-from hwlab.scripts.jobs import HOLDS
 
 NAME = "programs"
 TOPOLOGY = "programs"
@@ -105,7 +105,7 @@ class ProgramsRun:
         return [*rules.final_reasons(self.history())]
 
     def _play_round(self, plan: Round, title: str, log: LogFunction) -> None:
-        client, idle = plan.client, plan.condition not in (Condition.BUSY, Condition.CUT)
+        client, idle = plan.client, plan.condition in (Condition.DORMANT, Condition.SILENT, Condition.ABSENT)
         self._await_progress()
         if idle:
             self._order("pause", client=client, paused=True)
@@ -116,9 +116,11 @@ class ProgramsRun:
         time.sleep(plan.delay_s)
         if plan.condition is Condition.ABSENT:
             self._holders("lock", {client: []})
-        if plan.condition not in (Condition.BUSY, Condition.DORMANT):
+        if plan.condition is Condition.UNANSWERED:
+            self._order("lose_reply", client=client, for_s=plan.cut_s, rival_after_s=plan.rival_after_s)
+        if plan.condition in (Condition.CUT, Condition.SILENT, Condition.ABSENT):
             self._order("cut", client=client, for_s=None if idle else plan.cut_s)
-        self._inject(plan.fault, title, primary, backup)
+        self._inject(plan, title, primary, backup)
         if plan.condition is Condition.ABSENT:
             self._holders("await_loss", {client: []})
         if plan.condition in (Condition.SILENT, Condition.ABSENT):
@@ -130,15 +132,14 @@ class ProgramsRun:
         if idle:
             self._order("pause", client=client, paused=False)
 
-    def _inject(self, fault: Fault, title: str, primary: str, backup: str) -> None:
-        from_ns, said = self._order("mark"), ""
+    def _inject(self, plan: Round, title: str, primary: str, backup: str) -> None:
+        fault, from_ns, said = plan.fault, self._order("mark"), ""
         if fault is Fault.CRASH:
             self._observer = backup if self._observer == primary else self._observer
             self._stage.fault("kill", primary)
         until_ns = self._order("mark") if fault is Fault.CRASH else from_ns
-        self._faults.append(
-            rules.Injection(title=title, is_crash=fault is Fault.CRASH, from_ns=from_ns, until_ns=until_ns)
-        )
+        times, condition = {"from_ns": from_ns, "until_ns": until_ns}, plan.condition.name.lower()
+        self._faults.append(rules.Injection(title=title, is_crash=fault is Fault.CRASH, condition=condition, **times))
         if fault is Fault.NONE:
             end_s = time.monotonic() + SILENT_S
             while (left_s := end_s - time.monotonic()) > 0:

@@ -5,10 +5,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from hwlab.scripts.jobs import HOLDS
+from hwlab.runner.programs.jobs import HOLDS
 
 CUT_S = (0.5, 3.0)
 """A brief cut is too short for a client to miss the grace period."""
+
+RIVAL_AFTER_S = (0.0, 1.0)
+"""After a lost reply, the other client creates the lock again on the old primary, or on the new one."""
 
 
 class Fault(StrEnum):
@@ -23,11 +26,12 @@ class Condition(StrEnum):
     BUSY = "busy"
     DORMANT = "dormant"
     CUT = "briefly cut off"
+    UNANSWERED = "missing the reply to its removal of the lock"
     SILENT = "cut off for a minute"
     ABSENT = "cut off for the whole grace period"
 
 
-WEIGHTS = {Condition.BUSY: 4, Condition.DORMANT: 1, Condition.CUT: 1}
+WEIGHTS = {Condition.BUSY: 3, Condition.DORMANT: 1, Condition.CUT: 1, Condition.UNANSWERED: 1}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +41,8 @@ class Settings:
     crashes: int = 5
     long_cuts: int = 0
     """Each adds one round with a silent client and one with an absent client."""
+    conditions: Sequence[str] = ()
+    """The names of the conditions in `WEIGHTS` that are drawn, if not all are."""
     strict: bool = False
     keep_going: bool = False
 
@@ -50,6 +56,7 @@ class Round:
     """The jobs with which each client keeps files open during the fault."""
     delay_s: float
     cut_s: float
+    rival_after_s: float
 
     def __str__(self) -> str:
         return f"{self.fault} while {self.client} is {self.condition}"
@@ -59,6 +66,7 @@ def draw(settings: Settings, clients: Sequence[str]) -> list[Round]:
     """Each kind of fault meets the conditions in the proportions of `WEIGHTS`, so that a short run has them too."""
     rng = random.Random(settings.seed)
     deck = [condition for condition, weight in WEIGHTS.items() for _ in range(weight)]
+    deck = [each for each in deck if each.name.lower() in settings.conditions] or deck
     pairs: list[tuple[Fault, Condition]] = []
     for fault, count in ((Fault.MOVE, settings.moves), (Fault.CRASH, settings.crashes)):
         rng.shuffle(deck)
@@ -78,5 +86,5 @@ def _round(rng: random.Random, fault: Fault, condition: Condition, clients: Sequ
         holds[client] = list(HOLDS)
     elif condition is Condition.ABSENT:  # It loses all that it has open.
         holds[client] = []
-    times = {"delay_s": rng.uniform(0, 0.5), "cut_s": rng.uniform(*CUT_S)}
+    times = {"delay_s": rng.uniform(0, 0.5), "cut_s": rng.uniform(*CUT_S), "rival_after_s": rng.choice(RIVAL_AFTER_S)}
     return Round(fault=fault, condition=condition, client=client, holds=holds, **times)

@@ -105,6 +105,7 @@ class Injection:
 
     title: str
     is_crash: bool
+    condition: str
     from_ns: int
     until_ns: int
 
@@ -187,6 +188,8 @@ def figures(history: History) -> dict[str, Any]:
         "records": len(history.all(Stored)),
         "locks": len(history.all(Tenure)),
         "false_errors": dict(Counter(f"{call.program} {call.call}" for call, _ in excused)),
+        "crashes_by_condition": dict(Counter(fault.condition for fault in history.faults if fault.is_crash)),
+        "false_errors_by_condition": dict(Counter(crash.condition for _, crash in excused)),
         "crashes_with_false_errors": len({crash for _, crash in excused}),
     }
 
@@ -198,4 +201,6 @@ def summary(history: History) -> str:
         count = sum(seen["false_errors"].values())
         text += f"; {count} false errors in {seen['crashes_with_false_errors']} of {seen['crashes']} crashes"
         text += f" ({count / seen['crashes']:.2f} per crash)"
+    for condition, crashes in sorted(seen["crashes_by_condition"].items()):
+        text += f", {seen['false_errors_by_condition'].get(condition, 0)} in {crashes} {condition}"
     return text

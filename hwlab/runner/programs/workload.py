@@ -23,12 +23,11 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from hwlab.scripts.jobs import COMMANDS, ENVIRONMENT, HOLDS, LOCAL, create_inputs, is_free, listing, store
+from hwlab.runner.programs.jobs import COMMANDS, ENVIRONMENT, HOLDS, LOCAL, create_inputs, is_free, listing, store
 
 FIRST_UID = 3001
 GID = 3000
 SQLITE_WAIT_S = 600
-CUT = "qdisc replace dev {0} clsact\nfilter add dev {0} ingress {1}\nfilter add dev {0} egress {1}\n"
 FORK = multiprocessing.get_context("fork")
 PRINTING = FORK.Lock()
 faults_passed = FORK.RawValue("i", 0)
@@ -266,25 +265,43 @@ class Locker(Worker):
 
     program, rest_s, preloaded = "lock", 0.02, False
 
-    def step(self) -> None:
-        path, token = self.root / "locks/held", self.root / self.client / "token"
-        if not self.count:
-            token.touch()
-        self.count += 1
-        by_directory = faults_passed.value % 2
-        create = path.mkdir if by_directory else lambda: path.hardlink_to(token)
-        if owner(path) or not self.attempt("mkdir" if by_directory else "link", create, lambda: self._is_mine(path)):
-            return
-        from_ns = time.monotonic_ns()
-        time.sleep(self.rng.uniform(0, 0.05))
-        is_mine = self._is_mine(path)
-        self.tell("tenure", from_ns=from_ns, until_ns=time.monotonic_ns())
-        if not is_mine:
-            raise OSError("the lock that this client had created was removed or replaced")
-        self.attempt(*(("rmdir", path.rmdir) if by_directory else ("unlink", path.unlink)))
+    def __init__(self, client: str, uid: int, root: Path, *arguments: Any) -> None:
+        self._path, self._token = root / "locks/held", root / client / "token"
+        super().__init__(client, uid, root, *arguments)
 
-    def _is_mine(self, path: Path) -> bool:
-        return owner(path) == self.uid
+    def step(self) -> None:
+        if self._acquire():
+            time.sleep(self.rng.uniform(0, 0.05))
+            self.check()
+            self.release()
+
+    def _acquire(self) -> bool:
+        if not self.count:
+            self._token.touch()
+        self.count += 1
+        self._by_directory = self.rng.random() < 0.5
+        create = self._path.mkdir if self._by_directory else lambda: self._path.hardlink_to(self._token)
+        name = "mkdir" if self._by_directory else "link"
+        self._held = not owner(self._path) and self.attempt(name, create, lambda: owner(self._path) == self.uid)
+        self._from_ns = time.monotonic_ns()
+        return self._held
+
+    def seize(self, after_s: float) -> None:
+        """Waits for the lock, and keeps it until `release`."""
+        self.paused = True
+        time.sleep(after_s)
+        while not self._acquire():
+            time.sleep(self.rest_s)
+
+    def check(self) -> None:
+        self._held = owner(self._path) == self.uid
+        self.tell("tenure", from_ns=self._from_ns, until_ns=time.monotonic_ns())
+        if not self._held:
+            raise OSError("the lock that this client had created was removed or replaced")
+
+    def release(self) -> None:
+        if self._held:
+            self.attempt(*(("rmdir", self._path.rmdir) if self._by_directory else ("unlink", self._path.unlink)))
 
 
 def owner(path: Path) -> "int | None":
@@ -314,6 +331,7 @@ class Conductor:
         }
         self._all = [worker for workers in self._workers.values() for worker in workers]
         self._reconnection: threading.Timer | None = None
+        self._racing: list[Worker] = []
         (LOCAL / "reference").mkdir()
         os.chown(LOCAL / "reference", FIRST_UID, GID)
         holder, commands = (kind("reference", FIRST_UID, LOCAL, LOCAL, seed) for kind in (Holder, Commands))
@@ -334,13 +352,28 @@ class Conductor:
     def pause(self, client: str, paused: bool) -> None:
         call(self._workers[client], "pause", paused)
 
-    def cut(self, client: str, for_s: "float | None" = None) -> None:
-        """Packets are lost in both directions, so the server may execute a request whose reply never arrives."""
-        script = CUT.format(client, "matchall action drop")
-        subprocess.run(["tc", "-n", client, "-batch", "-"], input=script.encode(), check=True)
+    def cut(self, client: str, for_s: "float | None", directions: "tuple[str, ...]" = ("ingress", "egress")) -> None:
+        """The server may execute a request whose reply never arrives."""
+        lines = [f"qdisc add dev {client} clsact"]
+        lines += [f"filter add dev {client} {direction} matchall action drop" for direction in directions]
+        subprocess.run(["tc", "-n", client, "-batch", "-"], input="\n".join([*lines, ""]).encode(), check=True)
         if for_s is not None:
             self._reconnection = threading.Timer(for_s, self.reconnect, [client])
             self._reconnection.start()
+
+    def lose_reply(self, client: str, for_s: float, rival_after_s: float) -> None:
+        """The client removes its lock and gets no reply. Its rival then creates the lock again, and keeps it."""
+        holder, [rival] = (
+            self._workers[client][-1],
+            [each[-1] for name, each in self._workers.items() if name != client],
+        )
+        call([holder], "seize", 0)
+        call([rival], "pause", True)
+        call([holder], "check")
+        self.cut(client, for_s, ("ingress",))
+        holder.orders.send(("release",))
+        rival.orders.send(("seize", rival_after_s))
+        self._racing = [holder, rival]
 
     def reconnect(self, client: str) -> None:
         subprocess.run(["tc", "-n", client, "qdisc", "delete", "dev", client, "clsact"], check=True)
@@ -352,6 +385,12 @@ class Conductor:
         faults_passed.value += 1
         if self._reconnection:
             self._reconnection.join()
+        for locker in self._racing:
+            locker.orders.recv()
+        call(self._racing[1:], "check")
+        call(self._racing[1:], "release")
+        call(self._racing, "pause", False)
+        self._racing = []
 
     def finish(self) -> None:
         call(self._all, "pause", True)

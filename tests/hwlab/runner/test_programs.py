@@ -11,12 +11,12 @@ import pytest
 from hwlab.checker.history import RunVerdict
 from hwlab.machines.topology import load
 from hwlab.runner.programs import drill, rules
-from hwlab.runner.programs.plan import Condition, Fault, Settings, draw
+from hwlab.runner.programs.plan import WEIGHTS, Condition, Fault, Settings, draw
 
 TREE = {"file": "-r--r--r-- 1 links, 5 bytes, abc"}
 FAULTS = [
-    rules.Injection(title="planned move", is_crash=False, from_ns=100, until_ns=100),
-    rules.Injection(title="crash", is_crash=True, from_ns=200, until_ns=210),
+    rules.Injection(title="planned move", is_crash=False, condition="busy", from_ns=100, until_ns=100),
+    rules.Injection(title="crash", is_crash=True, condition="cut", from_ns=200, until_ns=210),
 ]
 
 
@@ -51,7 +51,7 @@ def reasons(events, strict=False):
 def test_a_false_error_in_a_crash_is_counted_and_invalid_only_if_strict():
     events = [*GOOD, false_error(), false_error(call="mkdir", error="EEXIST")]
     assert reasons(events) == reasons(GOOD, strict=True) == []
-    assert rules.summary(history(events)).endswith("2 false errors in 1 of 1 crashes (2.00 per crash)")
+    assert rules.summary(history(events)).endswith("2 false errors in 1 of 1 crashes (2.00 per crash), 2 in 1 cut")
     assert [reason.verdict for reason in reasons(events, strict=True)] == [RunVerdict.INVALID] * 2
 
 
@@ -91,8 +91,9 @@ def test_a_seed_draws_the_same_rounds_with_every_condition():
     assert first == again != other
     drawn = Counter((each.fault, each.condition) for each in first)
     for fault in (Fault.MOVE, Fault.CRASH):
-        assert [drawn[fault, each] for each in (Condition.BUSY, Condition.DORMANT, Condition.CUT)] == [4, 1, 1]
+        assert [drawn[fault, each] for each in WEIGHTS] == [3, 1, 1, 1]
     assert (drawn[Fault.NONE, Condition.SILENT], len(first)) == (1, 14)
+    assert {each.condition for each in draw(Settings(conditions=["cut"]), "ab")} == {Condition.CUT}
 
 
 def test_the_drill_runs_on_the_topologies_of_the_soak():
