@@ -35,7 +35,7 @@ TOOLS = {
     "ssh": "openssh-client",
 }
 
-# Programs, and packages of the same names, that only the compilation of the kernel with NVMe needs.
+# Programs, and packages of the same names, that compile the kernel with NVMe. The drill `programs` also needs gcc.
 COMPILERS = ("bc", "bison", "flex", "gcc", "make")
 
 # What `make` installs besides, for tests: tests/contract/test_engine_port.py (a lab has a corosync of its own), and

@@ -244,7 +244,7 @@ class Mail(Worker):
             file.write(name)
             file.flush()
             os.fsync(file)
-        # The other reader may take the message at once. If the error was real, nobody will find it.
+        # The other reader may take the message at once. After a real error, it is reported as lost.
         self.attempt("rename", lambda: draft.rename(self.root / "new" / name))
         self.tell("stored", name=name)
         if self.count % 2:
