@@ -161,6 +161,24 @@ def test_a_repeated_removal_spares_a_newer_file(lab, programs, cut_s):
     assert all(exists(successor, name) for name in (*gone, "r-moved/target")) and not exists(successor, "r-old/lock")
 
 
+@pytest.mark.long
+def test_a_repeated_exclusive_open_succeeds_only_for_the_client_that_has_created_the_file(lab, programs):
+    creator, rival = programs
+    primary, successor = server(lab), backup(lab)
+    for program in programs:
+        program.do("os.makedirs('spool', exist_ok=True); os.stat('spool'); os.path.exists('spool/new')")
+    wait_until(lambda: row_of(lab, rival.host)["silent_s"] >= 3, "the primary to record its clients")
+    for program in programs:
+        inject("cut-in", program.host)
+        program.begin("os.write(os.open('spool/new', os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o444), b'mine')")
+        wait_until(lambda: exists(primary, "spool/new"), "the first execution")
+    primary.sh("sync")
+    crash(lab, primary, successor)
+    for program in programs:
+        inject("heal", program.host)
+    assert (creator.result(), rival.result()) == ("done", "EEXIST")
+
+
 def test_a_move_waits_for_a_client_whose_reply_is_lost(lab, programs):
     program, _ = programs
     primary, nodes = server(lab), lab.with_role(HostRole.NODE)

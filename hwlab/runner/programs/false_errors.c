@@ -7,12 +7,16 @@
  * FALSE_ERRORS names the log. The library does nothing without it. No other process may change the same names.
  */
 #define _GNU_SOURCE
+#undef _FORTIFY_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <libgen.h>
 #include <limits.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/random.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -104,6 +108,45 @@ int renameat2(int from, const char *old, int to, const char *new, unsigned flags
     WATCH("rename", ENOENT, source, target, SYS_renameat2, from, old, to, new, flags);
 }
 
+/* A crash can leave the file of an exclusive open without its verifier. The program then gets a new file. */
+int openat(int directory, const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = va_arg(rest, mode_t);
+    va_end(rest);
+    struct name target = {directory, path};
+    struct before before = flags & O_EXCL ? look(NONE, target) : (struct before){0};
+    long file = syscall(SYS_openat, directory, path, flags, mode);
+    struct stat left;
+    if (file >= 0 || errno != EEXIST || !before.log)
+        return file;
+    if (fstatat(directory, path, &left, AT_SYMLINK_NOFOLLOW) || !S_ISREG(left.st_mode) || left.st_size)
+        return errno = EEXIST, -1;
+    if (settle("open", errno = EEXIST, NONE, target, before, -1) || unlinkat(directory, path, 0))
+        return -1;
+    return openat(directory, path, flags, mode);
+}
+
+int open(const char *path, int flags, ...) {
+    va_list rest;
+    va_start(rest, flags);
+    mode_t mode = va_arg(rest, mode_t);
+    va_end(rest);
+    return openat(AT_FDCWD, path, flags, mode);
+}
+
+/* The C library's own would not call the function above. */
+int mkstemp(char *template) {
+    for (char *next = template + strlen(template) - 6; *next; next++) {
+        getrandom(next, 1, 0);
+        *next = 'a' + (unsigned char)*next % 26;
+    }
+    return open(template, O_RDWR | O_CREAT | O_EXCL, 0600);
+}
+
+int open64(const char *path, int flags, ...) __attribute__((alias("open")));
+int openat64(int directory, const char *path, int flags, ...) __attribute__((alias("openat")));
+int mkstemp64(char *template) __attribute__((alias("mkstemp")));
 int mkdir(const char *path, mode_t mode) { return mkdirat(AT_FDCWD, path, mode); }
 int symlink(const char *text, const char *path) { return symlinkat(text, AT_FDCWD, path); }
 int link(const char *old, const char *new) { return linkat(AT_FDCWD, old, AT_FDCWD, new, 0); }

@@ -14,7 +14,7 @@ from hwlab.checker.history import Reason, invalid, unknown
 
 REFERENCE = "reference"
 """The name of the client in the run without faults."""
-FALSE_ERRORS = dict.fromkeys(("mkdir", "link", "symlink"), "EEXIST") | dict.fromkeys(
+FALSE_ERRORS = dict.fromkeys(("mkdir", "link", "symlink", "open"), "EEXIST") | dict.fromkeys(
     ("rename", "unlink", "rmdir"), "ENOENT"
 )
 SHARED = ("sqlite", "maildir")

@@ -240,7 +240,7 @@ class Mail(Worker):
     def step(self) -> None:
         name = self.new_name()
         draft = self.root / "tmp" / name
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o444), "w") as file:
+        with open(self._create(draft), "w") as file:
             file.write(name)
             file.flush()
             os.fsync(file)
@@ -249,6 +249,19 @@ class Mail(Worker):
         self.tell("stored", name=name)
         if self.count % 2:
             self.finish()
+
+    def _create(self, draft: Path) -> int:
+        """A crash can leave an empty file without the verifier, which nfsd would have put into its mtime."""
+        asked_ns = time.monotonic_ns()
+        try:
+            return os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o444)
+        except FileExistsError:
+            done_ns, left = time.monotonic_ns(), draft.stat()
+            if left.st_size or left.st_mtime_ns != left.st_ctime_ns:
+                raise
+        self.false_error("open", errno.EEXIST, asked_ns, done_ns)
+        draft.unlink()
+        return self._create(draft)
 
     def finish(self) -> None:
         for name in os.listdir(self.root / "new"):

@@ -62,7 +62,7 @@ def test_a_false_error_in_a_crash_is_counted_and_invalid_only_if_strict():
         (false_error(150, 199), "repeated an operation"),
         (false_error(211, 250), "repeated an operation"),
         (false_error(error="EEXIST"), "false EEXIST"),
-        (false_error(call="open", error="EEXIST"), "false EEXIST"),
+        (false_error(call="rename", error="EEXIST"), "false EEXIST"),
         (event("error", text="No such file or directory"), "failed: No such file or directory; last fault: crash"),
         (event("exit", status=2, output=""), "exited with 2"),
         (event("exit", status=0, output="warning: Permission denied"), "Permission denied"),
@@ -117,7 +117,8 @@ long repeated(long number, long a, long b, long c, long d, long e) {
 }
 """
 REPEAT = "once(number, a, b, c, d, e)"
-LOSE_SOURCE = "once(SYS_unlinkat, a, b, 0, 0, 0)"
+LOSE_SOURCE = "if (number != SYS_openat) once(SYS_unlinkat, a, b, 0, 0, 0)"
+REPEAT_OPEN = f"static int count; if (number == SYS_openat && d == 0604 && !count++) {REPEAT}"
 
 
 @pytest.mark.parametrize(
@@ -128,6 +129,8 @@ LOSE_SOURCE = "once(SYS_unlinkat, a, b, 0, 0, 0)"
         (REPEAT, "link('file', 'new')", 0, ["link"]),
         (REPEAT, "rename('file', 'other')", 0, ["rename"]),
         (REPEAT, "unlink('file')", 0, ["unlink"]),
+        (REPEAT_OPEN, "open('new', os.O_CREAT | os.O_EXCL, 0o604)", 0, ["open"]),
+        (REPEAT_OPEN, "open('file', os.O_CREAT | os.O_EXCL, 0o604)", errno.EEXIST, []),
         (REPEAT, "mkdir('file')", errno.EEXIST, []),
         (REPEAT, "link('file', 'other')", errno.EEXIST, []),
         (REPEAT, "unlink('new')", errno.ENOENT, []),
