@@ -22,7 +22,7 @@ GUEST_RISK = "a pause of 0.3 s, as during a snapshot or backup, can cause a fail
 GUEST_COMMAND = "hactl config set " + " ".join(f"{name}={value}" for name, value in PROFILES["virtual"].items())
 
 
-def timing_section(profile: str | None) -> str:
+def timing_section(profile: str) -> str:
     """The defaults get no section, because scripts append their own to the file."""
-    values = "".join(f"{name} = {value}\n" for name, value in PROFILES[profile or "physical"].items())
+    values = "".join(f"{name} = {value}\n" for name, value in PROFILES[profile].items())
     return values and f"\n[timing]\n# From `hactl init --timing {profile}`: docs/manual/timing.md.\n{values}"

@@ -43,6 +43,9 @@ SERVING_TIMEOUT_S = 120.0
 STATUS_TIMEOUT_S = 120.0
 STATUS_LAG_S = 1.0
 """With the default timing, every node's status shows a fault after this time."""
+DROP_TIMING = r"sed -i '/^\[timing\]$/,/^$/d'"
+"""`hactl init` takes the lab's hosts for virtual machines, but only the topology chooses their timing. The oldest
+release has no `--timing`."""
 
 
 def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None:
@@ -189,7 +192,8 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
     if not any(found):
         log(f"cluster: configuring {', '.join(host.name for host in nodes)}")
         nodes[0].command.run(init_argv(lab.topology, nodes), timeout_s=START_S)
-        nodes[0].command.run(["sh", "-c", f"cat >>{CONFIG}"], input=further_sections(lab.topology).encode())
+        script = f"cat >>{CONFIG}" if lab.topology.engine == COROSYNC else f"{DROP_TIMING} {CONFIG} && cat >>{CONFIG}"
+        nodes[0].command.run(["sh", "-c", script], input=further_sections(lab.topology).encode())
         for host in nodes:
             if host.role is HostRole.VOTER:
                 nodes[0].command.run(["sed", "-i", f'/^name = "{host.name}"$/a votes_only = true', CONFIG])

@@ -145,7 +145,6 @@ def found(node: Host) -> dict[str, str]:
     print(*findings, sep="\n")
     checks = {each["check"]: " ".join(each["nodes"]) for each in findings}
     assert checks.pop("storage-pause"), "the lab's iSCSI timeouts are too short for a pause of the storage"
-    assert checks.pop("guest-timing"), "the hosts are guests with the default timing"
     return checks
 
 

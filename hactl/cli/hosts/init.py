@@ -24,7 +24,7 @@ from hactl.config.files import node_table, write_file
 from hactl.config.installation import WheelInstallation
 from hactl.config.review import mistakes
 from hactl.config.settings import Paths, read_cluster, read_text
-from hactl.config.timing_profiles import GUEST_COMMAND, GUEST_RISK, PROFILES, timing_section
+from hactl.config.timing_profiles import PROFILES, timing_section
 from hactl.errors import HaError
 from hactl.volume.offline.disks import wwid_or_name
 from nodewatch.config import keyring
@@ -69,7 +69,8 @@ _directory = partial(
 @click.option(
     "--timing",
     type=click.Choice(list(PROFILES)),
-    help="physical (the default) fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs.",
+    help="physical fails over soonest, virtual tolerates pauses of 2 s, and slow suits emulated CPUs. Default: virtual "
+    "if a host is a virtual machine, otherwise physical.",
 )
 @_directory(default=Path("/etc/hactl"))
 @changing
@@ -138,9 +139,7 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
     if by_itself:
         found = enumerate(over_ssh.look_at(remotes, package), start=1)
         members = [NodeConfig(name=each.name, number=number, address=each.address) for number, each in found]
-    if timing is None:
-        _advise_guests(remotes, engine)
-    text += timing_section(timing)
+    text += timing_section(timing or _suitable_timing(remotes, engine))
     if engine == BUILTIN and not witness:
         members[VOTERS:] = [replace(each, voter=False) for each in members[VOTERS:]]
     text += "".join(f"\n[[node]]\n{node_table(each).as_string().rstrip()}\n" for each in members)
@@ -182,21 +181,21 @@ lease_ms = {corosync.recommended_timing(token).lease_ms}
         _advise_witness_add("Then", witness)
 
 
-def _advise_guests(hosts: list[over_ssh.Remote], engine: str) -> None:
-    """The default cannot depend on the hosts, because scripts add timing values that rely on it."""
+def _suitable_timing(hosts: list[over_ssh.Remote], engine: str) -> str:
+    """All nodes share one timing, so one virtual machine among them decides."""
     virtual = []
     for host in hosts:
         with suppress(HaError):  # The program fails on a physical host.
             host.run("systemd-detect-virt --vm --quiet")
             virtual.append(host.target)
     if not virtual:
-        return
+        return "physical"
     found = f"Note: {', '.join(virtual)} {'is a virtual machine' if len(virtual) == 1 else 'are virtual machines'}"
     if engine == COROSYNC:
         click.echo(f"{found}. The token timeout must exceed a hypervisor's pauses: docs/recipes/corosync.md", err=True)
-        return
-    advice = "To tolerate pauses of 2 s, at the cost of 2 s more for each failover, run this once the cluster is up:"
-    click.echo(f"{found}, so {GUEST_RISK}.\n{advice}\n  {GUEST_COMMAND}", err=True)
+        return "physical"
+    click.echo(f"{found}, so the timing is `virtual`, which tolerates pauses of 2 s.", err=True)
+    return "virtual"
 
 
 def _is_created(

@@ -47,15 +47,26 @@ def test_init_writes_the_chosen_timing(tmp_path: Path, profile: str) -> None:
     assert parse_config((tmp_path / "hactl.toml").read_text()).timing == Timing(**PROFILES[profile])
 
 
-@pytest.mark.parametrize("virtual", [True, False])
-def test_a_virtual_machine_gets_advice_and_scripts_can_still_append_their_timing(tmp_path, monkeypatch, virtual):
+@pytest.mark.parametrize(
+    ("virtual", "options", "profile"),
+    [
+        (True, (), "virtual"),
+        (True, ("--witness", "naa.6001"), "virtual"),
+        (False, (), "physical"),
+        (True, ("--timing", "physical"), "physical"),
+        (False, ("--timing", "virtual"), "virtual"),
+    ],
+)
+def test_virtual_machines_get_their_timing_unless_another_is_named(tmp_path, monkeypatch, virtual, options, profile):
     (tmp_path / "systemd-detect-virt").symlink_to("/bin/true" if virtual else "/bin/false")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    output = run(*INIT, "--dir", str(tmp_path)).output
-    advised = output.partition("hactl config set ")[2].partition("\n")[0].split()
-    assert {word.partition("=")[0] for word in advised} <= set(LIVE_SETTINGS)
-    text = "\n".join([(tmp_path / "hactl.toml").read_text(), "[timing]", *advised])
-    assert parse_config(text).timing == (Timing(**PROFILES["virtual"]) if virtual else Timing())
+    output = run(*INIT, *options, "--dir", str(tmp_path)).output
+    assert parse_config((tmp_path / "hactl.toml").read_text()).timing == Timing(**PROFILES[profile])
+    assert ("the timing is `virtual`" in output) == (virtual and "--timing" not in options)
+
+
+def test_a_running_cluster_can_change_to_the_timing_of_virtual_machines() -> None:
+    assert PROFILES["virtual"].keys() <= set(LIVE_SETTINGS)
 
 
 def test_init_takes_an_address_for_each_link(tmp_path: Path) -> None:

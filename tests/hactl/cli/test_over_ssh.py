@@ -102,7 +102,7 @@ def test_init_initializes_the_witness_and_leaves_the_timing_to_a_script_that_has
     (tmp_path / "bin/systemd-detect-virt").symlink_to("/bin/true")
     init.main(["demo", "--ssh", "n1", "n2", "--dir", str(tmp_path), "--witness=naa.1"], standalone_mode=False)
     assert (tmp_path / "ran").read_text() == "n1 witness add --json -- naa.1\n"
-    assert "[timing]" not in written[tmp_path / "hactl.toml"]
+    assert "--timing virtual" in written[tmp_path / "hactl.toml"]
 
 
 @pytest.mark.parametrize("blank", [True, False])
