@@ -121,6 +121,9 @@ class RepairWanted:
 class GateExpired:
     """Node watch keeps the gate closed until nfsd has begun a new grace period."""
 
+    disk_silent: bool = False
+    """It closed the gate because the disk did not answer, so writes may have failed."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkChanged:

@@ -150,6 +150,8 @@ class Volume(MachineState):
                 if self.phase in SERVED:  # A check may be running, and may take long.
                     return changed._suspended(SuspendReason.LEASE_LOST), ()
                 return changed._proceed()
+            case GateExpired(disk_silent=True) if self.holding:
+                return self.with_tenure(writes_unchecked=True)._take(GateExpired())
             case GateExpired() if self.phase in SERVED:
                 return self._suspended(SuspendReason.GATE_CLOSED)._proceed()
             case GateExpired():  # In the other phases, the next OPEN finds it.

@@ -744,6 +744,11 @@ def paused() -> Volume:
     return volume
 
 
+def test_writes_are_checked_after_node_watch_has_closed_the_gate_for_a_silent_disk() -> None:
+    _, runs = serving().step(GateExpired(disk_silent=True))
+    assert [(run.step, run.check_writes) for run in runs] == [(Step.VERIFY, True)]
+
+
 def test_a_paused_volume_reports_its_disk_and_resumes_without_touching_the_service() -> None:
     volume, _ = feed(paused(), TimePassed(now_ms=50_000), TimePassed(now_ms=50_500))
     assert volume.failed == volume.order
