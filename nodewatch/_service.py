@@ -40,6 +40,8 @@ from nodewatch.ipc.view import encode_view
 from nodewatch.lease import _filter
 from nodewatch.lease._gate import BadGate, Gate, HeldGates
 from nodewatch.lease._watchdog import HostWatchdog, WatchdogUnusable
+from nodewatch.liveness import _pauses
+from nodewatch.liveness._reader import DiskReader
 from nodewatch.witness.rules import RaceCall
 
 _log = logging.getLogger(__name__)
@@ -47,6 +49,7 @@ _log = logging.getLogger(__name__)
 _BIND_PATIENCE_S = 10.0
 _UNSENT_EVERY_MS = 60_000
 _RECEIVE_EVERY_MS = 250
+_NO_READER = "disks cannot be checked, so this node will stop serving if its hactld is silent"
 
 
 def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:
@@ -123,6 +126,8 @@ class Service:
         self._blocked: set[int] = set()
         """Connections that have something to send, and wait until they can."""
         self._gates = HeldGates(exact=not refused)
+        self._pauses = _pauses.detector()
+        self._reader: DiskReader | None = None
         self._queue: deque[ev.Event] = deque()
         self._feeding = False
         self._stopping = False
@@ -162,6 +167,8 @@ class Service:
         """Until SIGTERM or SIGINT."""
         for signum in (signal.SIGTERM, signal.SIGINT):
             signal.signal(signum, self._signalled)
+        if not self._me.votes_only:
+            self._start_reader(realtime=realtime)
         for fd in self._handlers:
             self._engine.poll.register(fd, select.EPOLLIN)
         if realtime:
@@ -178,6 +185,12 @@ class Service:
         core that was not called for long knows that packets may be waiting."""
         now = self._turn_ms = clock_ms()
         wait_ms = self._watch.deadline_ms() - now
+        if self._pauses is not None and now >= self._pauses.due_ms:
+            if self._pauses.paused():
+                self._feed(ev.Resumed(now_ms=clock_ms()))
+            return
+        if self._pauses is not None and self._watch.state.serving.gates.held:
+            wait_ms = min(wait_ms, self._pauses.due_ms - now)
         if wait_ms <= 0:
             self._feed(ev.Tick(now_ms=now))
             return
@@ -190,6 +203,24 @@ class Service:
                 self._talk(self._connections[fd], mask)
             elif fd in self._handlers:
                 self._handlers[fd]()
+
+    def _start_reader(self, *, realtime: bool) -> None:
+        try:
+            reader = self._reader = DiskReader(realtime=realtime)
+        except OSError as error:
+            _log.warning("%s: %s", _NO_READER, error.strerror)
+        else:
+            self._handlers[reader.fileno()] = lambda: self._take_read(reader)
+
+    def _take_read(self, reader: DiskReader) -> None:
+        if (result := reader.take()) is not None:
+            self._feed(ev.DiskRead(now_ms=clock_ms(), device=result[0], good=result[1]))
+            return
+        if not self._stopping:
+            _log.warning("%s: the reading process exited", _NO_READER)
+        self._engine.poll.unregister(reader)
+        del self._handlers[reader.fileno()]
+        reader.close()
 
     def _end(self) -> None:
         """Shut the gates, say goodbye, end. The address must not outlive this process in service."""
@@ -339,6 +370,9 @@ class Service:
                 case ev.CloseGates():
                     closed = self._gates.close(effect.volumes)
                     self._feed(ev.GatesClosed(now_ms=clock_ms(), results=closed))
+                case ev.ReadDisks():
+                    if self._reader is not None:
+                        self._reader.read(effect.devices)
                 case ev.Persist():
                     self._writer.submit(effect.stable)
                 case ev.Deliver():

@@ -10,6 +10,7 @@ from nodewatch.config.cluster import ClusterConfig
 from nodewatch.consensus.membership import Change
 from nodewatch.consensus.stable import Stable
 from nodewatch.decode import FromAnyRelease
+from nodewatch.liveness.disks import VolumeDisks
 from nodewatch.wire.heartbeat import LunClaim
 from nodewatch.witness.rules import RaceCall
 
@@ -73,6 +74,34 @@ class DaemonBeat(Timed):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonGone(Timed):
     """hactld's connection ended."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DisksNamed(Timed):
+    """hactld names the disks that node watch must read for this volume when the keepalives stop."""
+
+    volume: str
+    disks: VolumeDisks
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskRead(Timed):
+    device: str
+    good: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Resumed(Timed):
+    """This host was paused together with its clocks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProofWanted(Timed):
+    """hactld wants to know when a majority has acknowledged a heartbeat that leaves after this event."""
+
+    token: int
+    claimed: bool
+    """Another host claims a floating IP of this node."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -229,6 +258,10 @@ Event = (
     | Persisted
     | DaemonBeat
     | DaemonGone
+    | DisksNamed
+    | DiskRead
+    | Resumed
+    | ProofWanted
     | GateGiven
     | GateLimited
     | GateTaken
@@ -297,6 +330,13 @@ class CloseGates:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReadDisks:
+    """Read from each device without waiting for it, and answer `DiskRead`."""
+
+    devices: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Deliver:
     """A peer's hactld sent this to ours."""
 
@@ -355,6 +395,7 @@ Effect = (
     | RenewGates
     | RefuseRequests
     | CloseGates
+    | ReadDisks
     | Deliver
     | Configured
     | RaceCall

@@ -2,6 +2,9 @@
 
 A former primary that was frozen and runs again may send an ARP request from the address before its kernel lets that
 expire. The client that is asked would then send to the wrong station for 5 to 15 s, until it asks anew.
+
+This node may itself be such a former primary. If its clocks were stopped, it still has the address and the rest of its
+node lease. Every announcement therefore waits until a majority has acknowledged a heartbeat that left after the claim.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import logging
 import socket
 import time
 from collections.abc import Callable, Collection
+from concurrent.futures import Future
 from ipaddress import IPv4Address
 
 from fs.address import frames
@@ -25,10 +29,19 @@ REPEAT_MS = 300
 _FRAMES_MAX = 64
 """Read at once; the rest wakes the thread again."""
 
+ProveLease = Callable[[bool], Future[bool]]
+"""Takes whether another host claims the address. The result is whether a majority acknowledges a later heartbeat."""
+
+
+def no_lease(claimed: bool) -> Future[bool]:
+    result: Future[bool] = Future()
+    result.set_result(False)
+    return result
+
 
 class Defence:
     """`is_here` asks the kernel whether the address is on this node: otherwise the claimant may be the rightful owner,
-    and nothing is announced. Both functions are called on the background thread."""
+    and nothing is announced. All functions are called on the background thread."""
 
     def __init__(
         self,
@@ -36,15 +49,18 @@ class Defence:
         background: BackgroundThread,
         *,
         is_here: Callable[[], bool],
+        prove_lease: ProveLease,
         announce: Callable[[], None],
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._volume = volume
         self._background = background
         self._is_here = is_here
+        self._prove_lease = prove_lease
         self._announce = announce
         self._now_s = now_s
         self._last_s = float("-inf")
+        self._proving = self._repeat = False
         self._listening: tuple[object, ...] = ()
 
     def listen(self, link: socket.socket, macs: Collection[bytes], addresses: tuple[IPv4Address, ...]) -> None:
@@ -65,15 +81,26 @@ class Defence:
             for address in addresses:
                 if frames.claimed_by_other(frame, macs, address):
                     claimant, claimed = frame[22:28], str(address)
-        if claimant and self._now_s() - self._last_s >= INTERVAL_S and self._announce_if_here():
-            _log.warning(
-                "volume=%s %s also claims %s: announced the floating IP again", self._volume, claimant.hex(":"), claimed
-            )
-            self._background.later(REPEAT_MS, self._announce_if_here)
+        if claimant and self._now_s() - self._last_s >= INTERVAL_S:
+            self.defend(f"{claimant.hex(':')} also claims {claimed}")
 
-    def _announce_if_here(self) -> bool:
-        if not self._is_here():
-            return False
-        self._last_s = self._now_s()
-        self._announce()
-        return True
+    def defend(self, claim: str = "", *, repeat: bool = True) -> None:
+        """Announces the address once the node lease is proven. The repetition covers claims that arrive meanwhile."""
+        self._repeat |= repeat
+        if self._proving or not self._is_here():
+            return
+
+        def proven(proof: Future[bool]) -> None:
+            self._proving, self._last_s = False, self._now_s()
+            if not proof.result() or not self._is_here():
+                return
+            self._announce()
+            if claim:
+                _log.warning("volume=%s %s: announced the floating IP again", self._volume, claim)
+            if self._repeat:
+                self._repeat = False
+                self._background.later(REPEAT_MS, lambda: self.defend(repeat=False))
+
+        proof = self._prove_lease(bool(claim))
+        self._proving = True
+        proof.add_done_callback(lambda _: self._background.soon(lambda: proven(proof)))

@@ -23,7 +23,7 @@ from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE,
 from pyroute2.netlink.rtnl.ifaddrmsg import IFA_F_NODAD, ifaddrmsg
 
 from fs.address import frames
-from fs.address._defence import Defence
+from fs.address._defence import Defence, ProveLease, no_lease
 from fs.address._filters import admission, deadline_filters, hook, refusal, release, remove_deadline, withholding
 from fs.address._link_events import NetworkEvents, watch_links
 from fs.address._namespace import Link, Namespace, change_link
@@ -83,7 +83,15 @@ class FloatingAddress:
         self._is_prepared = self._is_permanent = False
         """Both were found since the kernel last reported a change in the namespace."""
         self._background = background
-        self._defence = Defence(spec.name, background, is_here=self.is_here, announce=self.announce)
+        self.prove_lease: ProveLease = no_lease
+        """The owner of the gate replaces it."""
+        self._defence = Defence(
+            spec.name,
+            background,
+            is_here=self.is_here,
+            prove_lease=lambda claimed: self.prove_lease(claimed),
+            announce=self.announce,
+        )
         self._gate_socket: socket.socket | None = None
         self._packets: socket.socket | None = None
         self._ip: socket.socket | None = None
@@ -294,6 +302,10 @@ class FloatingAddress:
         for (at_ms, wave), delay_ms in product(waves(self._calls.missing, known, dormant), delays_ms):
             self._background.later(at_ms + delay_ms, partial(self.tickle, wave))
         self._calls = replace(self._calls, called_s=self._calls.called_s + at_ms / 1000)
+
+    def defend(self) -> None:
+        """Announces the floating IP again, if this node still serves it. Any thread may call it."""
+        self._background.soon(self._defence.defend)
 
     def _announce_if_here(self) -> None:
         if self.is_here():

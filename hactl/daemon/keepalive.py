@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import contextlib
 
+from fencing.mirror import members
 from hactl.cluster.placement.succession import BEAT_MS
 from hactl.node import Node
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import VolumePhase
+from hactl.volume.state_machine import DOUBT_MS, VolumePhase
+from hactl.volume.state_machine.phases import Adopting, Checked
+from hactl.volume.storage.kinds import kind_of
 from nodewatch.ipc._client import NodeWatchUnreachable
+from nodewatch.liveness.disks import VolumeDisks
 
 OVERDUE_BEAT_MS = BEAT_MS + 100
 
@@ -17,11 +21,13 @@ class Keepalive:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._beat_ms: int | None = None
+        self._named: dict[str, VolumeDisks] = {}
 
     def beat(self) -> None:
         """A timer must call this every `BEAT_MS`, because its delays show whether this node is slow."""
         node = self._node
         self.send()
+        self._name_disks()
         node.responsiveness.beat(node.clock.now_ms(), node.hang_ms, can_store=not node.state_check.trouble)
 
     def before_step(self) -> None:
@@ -44,6 +50,15 @@ class Keepalive:
             held += len(node.records.held().keys() - {runtime.name for runtime in node.volumes.running()})
         node.nodewatch.beat(held=held, lost=lost, awaits_successor=self._awaits_successor())
 
+    def _name_disks(self) -> None:
+        """Node watch reads them when the keepalives stop. It learns them before this node takes the volume."""
+        node = self._node
+        for volume in node.volumes.seen.values() if node.view.disks_silent is not None else ():
+            name, disks = volume.runtime.name, _disks_of(volume)
+            if self._named.get(name) != disks:
+                node.nodewatch.name_disks(name, disks)
+                self._named[name] = disks
+
     def _awaits_successor(self) -> bool:
         """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe.
         Before the first report, it is not known which volumes an earlier hactld has left."""
@@ -58,3 +73,21 @@ class Keepalive:
         is_unexamined = volume.runtime.machine.phase in (VolumePhase.ADOPTING, VolumePhase.MOUNTING)
         is_in_use = bool(volume.label.thin) and name in self._node.view.gates
         return (is_unexamined and is_in_use) or volume.runtime.executor.needs_daemon
+
+
+def _disks_of(volume: LocalVolume) -> VolumeDisks:
+    """Gives the disks as much time as rules 6 and 11 of the state machine do."""
+    machine, devices = volume.runtime.machine, volume.storage.luns.devices
+    label = volume.storage.disk.label or volume.label
+    mirrored = not kind_of(label).waits_for_luns
+    needed = members.having(label, members.COMPLETE) if mirrored else devices.keys()
+    asked_ms = machine.doubt_ms
+    if asked_ms is None and machine.task is not None and isinstance(machine.state, Checked | Adopting):
+        asked_ms = machine.task.asked_ms
+    waited_ms = 0 if asked_ms is None else max(0, machine.now_ms - asked_ms - machine.excused_ms)
+    return VolumeDisks(
+        devices=tuple(device for wwid, device in devices.items() if wwid in needed),
+        mirrored=mirrored,
+        limit_ms=max(DOUBT_MS + machine.disk_slack_ms, machine.patience_ms),
+        waited_ms=waited_ms - waited_ms % BEAT_MS,
+    )

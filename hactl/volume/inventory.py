@@ -54,6 +54,7 @@ class Inventory:
     sweep: Sweep = field(init=False)
     _disks: Disks = field(init=False)
     _scanned: bool = False
+    _view: View | None = None
 
     def __post_init__(self) -> None:
         self.sweep, self._disks = Sweep(self.node), Disks(self.rescan)
@@ -78,10 +79,18 @@ class Inventory:
 
     def follow_gates(self, view: View) -> None:
         """Must be called for every view of node watch."""
-        opened = self.node.gate.note()
+        opened, before = self.node.gate.note(), self._view or view
+        self._view = view
+        silent = set(view.disks_silent or ()).difference(before.disks_silent or ())
+        overdue = (name for name, node in before.nodes.items() if node.state == "overdue")
+        returned = any(name in view.nodes and view.nodes[name].state == "alive" for name in overdue)
         for runtime in self.running():
+            if runtime.name in silent:
+                runtime.feed(GateExpired(disk_silent=True))
             if not runtime.machine.takes_requests:
                 continue
+            if returned and (address := runtime.executor.address) is not None:
+                address.defend()  # A former primary that resumes first answers the ARP requests that waited for it.
             if self.node.gate.expired(runtime.name):
                 runtime.feed(GateExpired())
             elif runtime.name in opened:

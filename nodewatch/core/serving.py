@@ -45,6 +45,17 @@ def _shut_by_ms(state: State) -> int:
     return min(state.serving.lease.end_ms, state.serving.lease.proven_ms + state.shut_ms)
 
 
+def watch_disks(state: State) -> None:
+    """The rules are in `liveness/disks.py`. Heartbeats call this often enough, so it needs no deadline of its own."""
+    disks, gates = state.serving.disks, state.serving.gates
+    for volume in disks.take_silent(state.now_ms):
+        if volume in gates.served():
+            gates.lose_disk(volume, state.now_ms)
+            state.log(f"volume={volume} its disk does not answer: blocking the floating IP", True, volume=volume)
+    if devices := disks.to_read(state.now_ms, gates.served()):
+        state.effects.append(ev.ReadDisks(devices=devices))
+
+
 def serve(state: State) -> None:
     """Renew, refuse requests or close, as the lease and the rest demand now."""
     now, lease, gates = state.now_ms, state.serving.lease, state.serving.gates

@@ -54,6 +54,8 @@ def show(state: State, *, quorum: bool) -> View:
         gates_limited=tuple(state.serving.gates.limits),
         gates_expired=tuple(volume for volume, closure in closures.items() if closure.expired(now)),
         gates_closed_ms={volume: closure.closed_ms(now) for volume, closure in closures.items()},
+        disks_silent=tuple(sorted(state.serving.gates.disks_silent)),
+        proven=state.serving.proven,
         drops=dict(state.admission.drops),
         config=_config(state),
         witness=_witness(state),

@@ -25,6 +25,7 @@ from nodewatch.lease.own import OwnLease
 from nodewatch.lease.promises import Promises, RevocationTable
 from nodewatch.lease.watchdog import Watchdog
 from nodewatch.liveness.daemon import DaemonWatch
+from nodewatch.liveness.disks import DiskWatch
 from nodewatch.transport.admission import Admission
 from nodewatch.wire.delta import SentTable
 from nodewatch.wire.frames import Cipher
@@ -125,6 +126,10 @@ class ServingState:
     """This kernel can have gates that shut at a deadline."""
     has_lease: bool = False
     """Whether the lease was valid at the last step."""
+    wanted_proof: tuple[int, int] | None = None
+    """The token of hactld's open request for a proof, and the last heartbeat that left before it."""
+    proven: int = 0
+    disks: DiskWatch = field(default_factory=DiskWatch)
     yielded: bool = False
     stopping: bool = False
     watchdog: Watchdog | None

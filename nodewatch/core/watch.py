@@ -36,6 +36,7 @@ from nodewatch.core import (
     joining,
     pace,
     prober,
+    proof,
     receiver,
     revocation,
     sender,
@@ -170,6 +171,7 @@ class NodeWatch:
         if stall_ms > 0:
             detector.excuse(state, stall_ms)
             state.consensus.storing.excuse(stall_ms)
+            state.serving.disks.excuse(stall_ms)
             state.serving.gates.stalled(now - stall_ms, now)
             if stall_ms >= STALL_WORTH_LOGGING_MS:
                 state.log(f"this process did not run for {stall_ms} ms more than it should have")
@@ -181,6 +183,8 @@ class NodeWatch:
         time_matters = state.revocation.postponed or state.consensus.rejoin is not None
         if state.unsettled or time_matters or (state.consensus.arbitration.wwids and vote.busy(state)):
             _settle(state)
+        proof.look(state)
+        serving.watch_disks(state)
         serving.serve(state)
         if state.urgent:
             state.sending.next_beat_ms = min(state.sending.next_beat_ms, state.sending.last_beat_ms + state.spacing_ms)
@@ -210,6 +214,7 @@ class NodeWatch:
             case ev.DaemonBeat():
                 state.daemon.watch.beat(now)
                 if event.held is not None:
+                    state.serving.disks.beat(now)
                     state.daemon.watch.held, state.daemon.watch.awaits_successor = event.held, event.awaits_successor
                 _look_at_daemon(state)
                 if state.serving.watchdog is not None and event.held is not None and event.lost is not None:
@@ -217,6 +222,14 @@ class NodeWatch:
             case ev.DaemonGone():
                 state.daemon.watch.gone(now)
                 _look_at_daemon(state)
+            case ev.DisksNamed():
+                state.serving.disks.volumes[event.volume] = event.disks
+            case ev.DiskRead():
+                state.serving.disks.read(event.device, good=event.good)
+            case ev.Resumed():
+                proof.resumed(state)
+            case ev.ProofWanted():
+                proof.wanted(state, event)
             case ev.Persisted():
                 state.consensus.storing.answered(now, newest=event.stable == state.consensus.requested)
                 if event.stable != state.consensus.durable:

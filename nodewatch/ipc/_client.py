@@ -19,10 +19,12 @@ import socket
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict
 from typing import Any
 
 from nodewatch.decode import structure
 from nodewatch.ipc.view import View
+from nodewatch.liveness.disks import VolumeDisks
 
 DEFAULT_SOCKET = "/run/hactl/nodewatch.sock"
 MAX_BODY_BYTES = 60_000
@@ -113,6 +115,14 @@ class NodeWatchClient:
     def limit_gate(self, volume: str, until_ms: int) -> None:
         """Lets that gate expire at this time. The view's `gates_limited` confirms it."""
         self._put({"t": "limit", "volume": volume, "until_ms": until_ms})
+
+    def name_disks(self, volume: str, disks: VolumeDisks) -> None:
+        """Replaces what was said about the disks of this volume."""
+        self._put({"t": "disks", "volume": volume, "disks": asdict(disks)})
+
+    def prove(self, token: int, *, claimed: bool) -> None:
+        """The view's `proven` reaches the token when a majority has acknowledged a later heartbeat."""
+        self._put({"t": "prove", "token": token, "claimed": claimed})
 
     def ungate(self, volume: str) -> None:
         """Close that gate and forget it."""

@@ -23,6 +23,8 @@ _EVENTS: Mapping[str, type[ev.Event]] = {
     "beat": ev.DaemonBeat,
     "refresh": ev.ViewWanted,
     "limit": ev.GateLimited,
+    "disks": ev.DisksNamed,
+    "prove": ev.ProofWanted,
     "off": ev.NodesOff,
     "revoke": ev.RevokeRequested,
     "restore": ev.RestoreRequested,

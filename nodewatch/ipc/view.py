@@ -188,6 +188,11 @@ class View(FromAnyRelease):
     """The volumes whose gates will expire at a time that hactld has named."""
     gates_closed_ms: Mapping[str, int] = field(default_factory=dict)
     """For how long the clients of each volume have been cut off, as `lease/closures.py` counts it."""
+    disks_silent: tuple[str, ...] | None = None
+    """The volumes whose gates expired because their disks did not answer, until hactld registers them again. None means
+    a node watch of an older release."""
+    proven: int | None = None
+    """The newest token of `prove` after which a majority has acknowledged a heartbeat. None means an older release."""
     drops: Mapping[str, int] = field(default_factory=dict)
     witness: WitnessView = field(default_factory=lambda: WitnessView())
     watchdog: str | None = None

@@ -51,6 +51,9 @@ class Closure:
     def cut(self, now_ms: int) -> None:
         self.closes_ms = max(self.opened_ms, min(self.closes_ms, now_ms))
 
+    def expire(self, now_ms: int) -> None:
+        self.earlier_ms, self.opened_ms, self.closes_ms = REGRACE_MS, now_ms, now_ms
+
     def interrupt(self, from_ms: int, to_ms: int) -> None:
         """Counts this period as closed, whatever the kernel's deadline was."""
         until_ms = self.closes_ms

@@ -12,7 +12,7 @@ Exact: a renewal names the deadline at which the kernel shuts it, and replaces t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
@@ -49,6 +49,8 @@ class Gates:
         self.closures: dict[str, Closure] = {}
         """These outlive the registration of a gate, as nfsd does."""
         self.limits: dict[str, int] = {}
+        self.disks_silent: set[str] = set()
+        """The gates that were made to expire for that reason."""
         self._forgotten: dict[str, int] = {}
         """For each gate that could not be closed when hactld took it back, when the kernel will have shut it."""
         self._batch_ms = 0
@@ -64,6 +66,7 @@ class Gates:
         keeps the deadline of the gate that it replaces, and is shut if there was none. `ev.GateGiven` describes
         `nfsd_started_ms`."""
         closure = self.closures.setdefault(volume, Closure())
+        self.disks_silent.discard(volume)
         closure.enforced = nfsd_started_ms is not None
         if nfsd_started_ms != 0:
             closure.grace_began(now_ms if nfsd_started_ms is None else min(nfsd_started_ms, now_ms))
@@ -77,6 +80,11 @@ class Gates:
         """The limit also binds a new registration, and ends when hactld takes the gate back."""
         if volume in self.held:
             self.limits[volume] = min(until_ms, self.limits.get(volume, until_ms))
+
+    def lose_disk(self, volume: str, now_ms: int) -> None:
+        """The gate expires at once, because only a restart of nfsd discards its replies to failed requests."""
+        self.closures[volume].expire(now_ms)
+        self.disks_silent.add(volume)
 
     def forget(self, volume: str, *, now_ms: int, closed: bool) -> None:
         """hactld took it back. A gate that could not be closed stays open in the kernel for its lifetime."""
@@ -201,6 +209,9 @@ class Gates:
                 gate.closed = gate.closed or done
                 gate.renewed_ms = None
                 gate.tried_ms = now_ms
+
+    def served(self) -> Iterator[str]:
+        return (volume for volume, gate in self.held.items() if gate.kept)
 
     @property
     def kept(self) -> bool:

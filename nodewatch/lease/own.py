@@ -47,6 +47,9 @@ Rules
   R12 A whose hactld is silent may keep renewing its lease and its gates until another node asks it to give up
       (`liveness/daemon.py`). The request proves nothing to B, which acts only on R5, R7, R8 and R10.
 
+  R13 A that has a sign of a pause of its clocks shortens every lease that rests on a heartbeat sent so far, and sends
+      a new one. The claim does not rest on it, and a shorter lease breaks none of the other rules.
+
 Claim. Let a majority P have promised to revoke A. A's gate is closed, and stays closed until A is restored, from
       v + guard_ms - age      on the clock of whoever received, at v, the last-ended of those promises,
       guard_ms = lease_ms * (1 + d) / (1 - d) + ROUNDING_MS.
@@ -115,7 +118,7 @@ Outside the proof.
   timers run. What waited in the network card may come first: Linux 7.3 in QEMU was seen to answer ARP for 2 ms more.
   The disk's own fence depends on none of this.
   A virtual machine that is paused with its clocks (QEMU's `stop` and `cont`, a snapshot with memory, the last moment of
-  a live migration): nothing inside the machine can notice. Its lease, the lifetimes of its gates and the watchdog's
+  a live migration): its kernel does not notice. Its lease, the lifetimes of its gates and the watchdog's
   time stand still, and go on afterwards. Then this holds, and no more:
     - No second writer, no lost write. The disk refuses whoever was fenced, whatever its clock says.
     - Old answers for the rest of one lease at most. No acknowledgement follows the promises to revoke A, so by R3 and
@@ -123,6 +126,8 @@ Outside the proof.
       it runs no longer than lease_ms / (1 - d) with an open gate; shut_ms if its node watch runs (R9), and
       quick_lease_ms if it is quick. Until then A may
       answer reads with what was true before the pause, and grant locks that its successor does not know.
+      R13 ends that time as soon as node watch sees the pause on the real-time clock, or three heartbeat intervals
+      after another host has claimed the floating IP.
     - Whatever A promises, waits for or leads errs to the safe side: its ages are too small, its guards last too long.
 """
 
@@ -157,6 +162,7 @@ class OwnLease:
         self.end_ms = 0
         self.proven_ms = 0
         """When the newest heartbeat left that a majority acknowledged."""
+        self.proven_seq = 0
         self.latest_ms = 0
         """When every lease must have ended that rests on what was sent so far."""
 
@@ -200,6 +206,11 @@ class OwnLease:
         self._floor = max(self._floor, seq)
         self.end_ms = 0
 
+    def shorten(self, until_ms: int) -> None:
+        """R13: no lease that rests on a heartbeat sent so far lasts beyond this time."""
+        self._sent = deque((seq, at_ms, min(end_ms, until_ms)) for seq, at_ms, end_ms in self._sent)
+        self.end_ms = min(self.end_ms, until_ms)
+
     def left_ms(self, now_ms: int) -> int:
         return max(0, self.end_ms - now_ms)
 
@@ -210,7 +221,7 @@ class OwnLease:
     def _advance(self, seq: int) -> None:
         for known, at_ms, end_ms in reversed(self._sent):
             if known == seq and seq > self._floor:
-                self.proven_ms = max(self.proven_ms, at_ms)
+                self.proven_ms, self.proven_seq = max(self.proven_ms, at_ms), max(self.proven_seq, seq)
                 self.end_ms = max(self.end_ms, end_ms)
             if known <= seq:
                 return

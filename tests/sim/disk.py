@@ -292,6 +292,13 @@ class Path:
             self.log_in(new_nexus=False)
         self.heal("target")
 
+    def probe(self, answer: Answer) -> None:
+        """Answers whether a plain read succeeds. The faults of reservation commands do not affect it."""
+        if self.failing or not self.cuts:
+            self.world.after(1, lambda: answer(not self.failing))
+        else:
+            self.world.after(50, lambda: self.probe(answer))
+
     def run(self, operation: str, changes: bool, execute: Callable[[], Any]) -> Any:
         """In a worker."""
 

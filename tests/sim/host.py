@@ -113,6 +113,8 @@ class Host:
         self._stopped_at = None
         self.offset -= self.rate * stopped_ms
         self.kernel.clocks_were_stopped(stopped_at, stopped_ms)
+        if stopped_ms >= 2000 and self.number != 3:  # The real-time clock of n3 stops too.
+            self.watch.notice_pause()
         timing = self.watch.core.state.timing if self.watch.alive else self.cluster.config_on(self).timing
         lease_ms = max(each.lease_ms for each in (timing, getattr(timing, "before", timing)))
         self.outdated_until = self.world.now + lease_ms / self.rate

@@ -27,6 +27,8 @@ from nodewatch.consensus.stable import Stable, next_generation
 from nodewatch.ipc._client import MAX_BODY_BYTES, NodeWatchUnreachable
 from nodewatch.ipc.commands import event_of
 from nodewatch.ipc.view import View
+from nodewatch.liveness._pauses import LOOK_MS
+from nodewatch.liveness.disks import VolumeDisks
 from nodewatch.witness.rules import RaceCall
 
 from .files import Refusal, SimPath
@@ -309,6 +311,9 @@ class WatchProcess(Process):
                 for volume in effect.volumes:
                     self._close(volume)
                 return ev.GatesClosed(now_ms=host.clock_ms(), results=dict.fromkeys(effect.volumes, True))
+            case ev.ReadDisks():
+                for device in effect.devices:
+                    self._read(device)
             case ev.Persist():
                 self._unsynced = effect.stable
                 if not self._writing:
@@ -328,6 +333,24 @@ class WatchProcess(Process):
                 if "INVARIANT BROKEN" in effect.text:
                     self.world.fail(f"{host.name}: {effect.text}")
         return None
+
+    def _read(self, device: str) -> None:
+        life = self.life
+
+        def answered(good: bool) -> None:
+            if life == self.life:
+                self.when_running(lambda: self.feed(ev.DiskRead(now_ms=self.host.clock_ms(), device=device, good=good)))
+
+        self.host.paths[device].probe(answered)
+
+    def notice_pause(self) -> None:
+        life = self.life
+
+        def look() -> None:
+            if life == self.life:
+                self.feed(ev.Resumed(now_ms=self.host.clock_ms()))
+
+        self.world.after(LOOK_MS, lambda: self.when_running(look))
 
     def _order_witness(self, order: dict[str, Any]) -> None:
         if (link := self._link) is not None:
@@ -430,6 +453,12 @@ class SimClient:
 
     def limit_gate(self, volume: str, until_ms: int) -> None:
         self._order(lambda now: ev.GateLimited(now_ms=now, volume=volume, until_ms=until_ms))
+
+    def name_disks(self, volume: str, disks: VolumeDisks) -> None:
+        self._order(lambda now: ev.DisksNamed(now_ms=now, volume=volume, disks=disks))
+
+    def prove(self, token: int, *, claimed: bool) -> None:
+        self._order(lambda now: ev.ProofWanted(now_ms=now, token=token, claimed=claimed))
 
     def ungate(self, volume: str) -> None:
         link = self._connected()

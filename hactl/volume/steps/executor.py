@@ -392,6 +392,9 @@ class Executor(BlockingCalls):
         start_s, service = self._now_s(), self._renewed()
         service.cut_off = partial(self._on_loop, loop, self.silence)
         service.announce = partial(self._on_loop, loop, self._announce)
+        service.address.prove_lease = lambda claimed: asyncio.run_coroutine_threadsafe(
+            self._gate.proves_lease(claimed=claimed), loop
+        )
         service.ensure_prepared()
         prepared_s = self._now_s()
         if prepared_s - start_s > 0.001:

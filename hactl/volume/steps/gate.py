@@ -12,7 +12,7 @@ from fs.model import GateMessages
 from hactl.errors import HaError
 from nodewatch._host import clock_ms
 from nodewatch.config.timing import FIRST_OPEN_MS, REGRACE_MS
-from nodewatch.ipc._client import NodeWatchClient
+from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
 
 LIMIT_S = 1.0
 """How long node watch may take to confirm a limit."""
@@ -32,6 +32,7 @@ class GateKeeper:
     """On node watch's clock. An adopted nfsd has no entry."""
     _given_ms: dict[str, int] = field(default_factory=dict)
     """When each gate was last registered."""
+    _token: int = 0
 
     def note(self) -> frozenset[str]:
         """Must be called for every view. Returns the gates that have opened since the last one."""
@@ -76,6 +77,22 @@ class GateKeeper:
                         return True
                     if view.lease_left_ms:  # else a view comes by itself when it is gained
                         self.nodewatch.refresh()
+                    self._changed.clear()
+                    await self._changed.wait()
+        return False
+
+    async def proves_lease(self, *, claimed: bool) -> bool:
+        """Returns whether a majority acknowledges a heartbeat that leaves after this call. Unlike `leased`, it does not
+        trust this host's clock, which may have been stopped. An older node watch cannot tell."""
+        if (view := self.nodewatch.view) is None or view.proven is None:
+            return view is not None
+        token = self._token = max(self._token + 1, view.proven + 1, clock_ms())
+        with contextlib.suppress(TimeoutError, NodeWatchUnreachable):
+            self.nodewatch.prove(token, claimed=claimed)
+            async with asyncio.timeout(self.wait_s):
+                while (view := self.nodewatch.view) is not None and not view.revoked:
+                    if view.proven is not None and view.proven >= token:
+                        return view.lease_left_ms > 0
                     self._changed.clear()
                     await self._changed.wait()
         return False

@@ -3,6 +3,7 @@
 import select
 import socket
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from ipaddress import IPv4Address
 from typing import Any, cast
 
@@ -22,13 +23,28 @@ class Network:
         self.wire, self.announced, self.here, self.now_s = wire, 0, True, 0.0
         self.readable: Callable[[], None] = lambda: None
         self.delayed: list[tuple[float, Callable[[], object]]] = []
+        self.proof: Future[bool] = Future()
+        self.proof.set_result(True)
+        self.asked: list[bool] = []
         defence = Defence(
-            "v1", cast(Any, self), is_here=lambda: self.here, announce=self.announce, now_s=lambda: self.now_s
+            "v1",
+            cast(Any, self),
+            is_here=lambda: self.here,
+            prove_lease=self.prove_lease,
+            announce=self.announce,
+            now_s=lambda: self.now_s,
         )
         defence.listen(link, [OWN], (IPv4Address("10.77.1.49"), ADDRESS))
 
     def watch(self, fd: int, readable: Callable[[], None]) -> None:
         self.fd, self.readable = fd, readable
+
+    def prove_lease(self, claimed: bool) -> Future[bool]:
+        self.asked.append(claimed)
+        return self.proof
+
+    def soon(self, callback: Callable[[], object]) -> None:
+        callback()
 
     def later(self, delay_ms: float, callback: Callable[[], object]) -> None:
         self.delayed.append((delay_ms, callback))
@@ -62,6 +78,23 @@ def test_a_claim_is_answered_at_once_and_once_more(network: Network) -> None:
     assert delay_ms == REPEAT_MS
     again()
     assert network.announced == 2
+
+
+@pytest.mark.parametrize("acknowledged", [True, False])
+def test_a_claim_is_answered_only_after_a_majority_has_confirmed_the_lease(network: Network, acknowledged) -> None:
+    network.proof = Future()
+    assert network.deliver(arp_from(OTHER, ADDRESS)) == network.deliver(arp_from(OTHER, ADDRESS)) == 0
+    assert network.asked == [True]
+    network.proof.set_result(acknowledged)
+    assert network.announced == len(network.delayed) == acknowledged
+
+
+def test_the_repetition_needs_a_confirmation_of_its_own(network: Network) -> None:
+    network.deliver(arp_from(OTHER, ADDRESS))
+    network.proof = Future()
+    network.proof.set_result(False)
+    network.delayed[0][1]()
+    assert (network.announced, network.asked) == (1, [True, False])
 
 
 def test_an_address_of_another_node_is_not_announced(network: Network) -> None:

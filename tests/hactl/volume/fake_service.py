@@ -11,6 +11,9 @@ class FakeService(SimpleNamespace):
     def enter(self):
         pass
 
+    def defend(self):
+        pass
+
     def call_clients(self, awaited):
         pass
 

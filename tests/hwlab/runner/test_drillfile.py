@@ -113,6 +113,7 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "starved-controller",
         "stop-controller",
         "stop-node",
+        "storage-loss-without-hactld",
         "switch-of-two",
         "target-power-loss",
         "target-power-loss-volatile",
