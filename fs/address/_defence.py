@@ -9,6 +9,7 @@ node lease. Every announcement therefore waits until a majority has acknowledged
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import socket
 import time
@@ -94,7 +95,8 @@ class Defence:
             self._proving, self._last_s = False, self._now_s()
             if not proof.result() or not self._is_here():
                 return
-            self._announce()
+            with contextlib.suppress(OSError):  # The health check reports a link that is down or missing.
+                self._announce()
             if claim:
                 _log.warning("volume=%s %s: announced the floating IP again", self._volume, claim)
             if self._repeat:

@@ -88,9 +88,9 @@ class FloatingAddress:
         self._defence = Defence(
             spec.name,
             background,
-            is_here=self.is_here,
+            is_here=lambda: self.is_here(),
             prove_lease=lambda claimed: self.prove_lease(claimed),
-            announce=self.announce,
+            announce=lambda: self.announce(),
         )
         self._gate_socket: socket.socket | None = None
         self._packets: socket.socket | None = None
@@ -277,7 +277,7 @@ class FloatingAddress:
         self.network.open(peer.host for peer in peers)
         self.announce()
         for delay_ms in _ANNOUNCE_AGAIN_MS:
-            self._background.later(delay_ms, self._announce_if_here)
+            self._background.later(delay_ms, partial(self.defend, repeat=False))
         now_s = time.monotonic()
         self._calls = Calls(missing=peers, opened_s=now_s, called_s=now_s)
         self._tickle_missing(known, dormant, _TICKLE_MS)
@@ -291,8 +291,7 @@ class FloatingAddress:
             return
         self._calls = self._calls.look(connected(), {known[name].address for name in awaited if name in known}, now_s)
         if awaited or self._calls.missing:
-            with contextlib.suppress(OSError):  # The health check reports a link that is down or missing.
-                self.announce()
+            self.defend(repeat=False)
             self._tickle_missing(known, dormant, (0,))
 
     def _tickle_missing(
@@ -303,13 +302,9 @@ class FloatingAddress:
             self._background.later(at_ms + delay_ms, partial(self.tickle, wave))
         self._calls = replace(self._calls, called_s=self._calls.called_s + at_ms / 1000)
 
-    def defend(self) -> None:
-        """Announces the floating IP again, if this node still serves it. Any thread may call it."""
-        self._background.soon(self._defence.defend)
-
-    def _announce_if_here(self) -> None:
-        if self.is_here():
-            self.announce()
+    def defend(self, *, repeat: bool = True) -> None:
+        """Announces the floating IP again, if this node proves to have its lease still. Any thread may call it."""
+        self._background.soon(partial(self._defence.defend, repeat=repeat))
 
     def announce(self) -> None:
         """Tells everybody on each link which MAC has the address now."""

@@ -33,7 +33,7 @@ def served(tmp_path, monkeypatch):
 def test_after_a_lapse_of_the_address_the_present_clients_are_woken(served, monkeypatch):
     """Each reconnection has a new port, so those of the failover are no longer in use."""
     woken = []
-    monkeypatch.setattr(served.address, "_background", SimpleNamespace(later=lambda delay_ms, act: act()))
+    monkeypatch.setattr(served.address, "_background", SimpleNamespace(later=lambda _, act: act(), soon=lambda _: None))
     monkeypatch.setattr(served.address, "tickle", woken.append)
     for seen in ({BEFORE}, {LAST}, set()):  # nfsd has closed the connection at the last look.
         monkeypatch.setattr(_floating_ip, "connected", lambda seen=seen: frozenset(seen))

@@ -90,12 +90,13 @@ def resume_after_failover(lab):
     return window_ms, seen.count("announcement")
 
 
-@pytest.mark.parametrize("has_rtc", [True, True, False, False])
+@pytest.mark.parametrize("has_rtc", [True] * 4 + [False] * 4)
 def test_a_resumed_guest_closes_its_gate_long_before_its_lease_ends_and_announces_nothing(lab, has_rtc):
     if not has_rtc:
         lab.hosts["n1"].sh(REMOVE_RTC)
     logged = len(lab.hosts["n1"].console())
     window_ms, announcements = resume_after_failover(lab)
     assert announcements == 0
+    assert has_rtc or window_ms > 0, "the capture sees nothing"
     assert window_ms < Timing(**lab.topology.timing).quick_lease_ms * 2 / 3
     assert ("paused with its clocks" in lab.hosts["n1"].console()[logged:]) == has_rtc

@@ -1,6 +1,7 @@
 """Which clients a floating IP calls again, and when."""
 
 import errno
+from concurrent.futures import Future
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -23,10 +24,18 @@ class Primary:
         monkeypatch.setattr(_floating_ip, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         monkeypatch.setattr(_floating_ip, "connected", lambda: frozenset(self.connected))
         spec = VolumeSpec(name="v1", device="", fstype="ext4", address_cidr="192.0.2.50/24", clients=())
-        address = self.address = _floating_ip.FloatingAddress(spec, Mock(), Mock(later=lambda _, act: act()))
+        background = Mock(later=lambda _, act: act(), soon=lambda act: act())
+        address = self.address = _floating_ip.FloatingAddress(spec, Mock(), background)
+        self.has_lease = True
+        address.is_here, address.prove_lease = lambda: True, self.prove_lease
         address.network, address.announce, address.tickle, address.left_s = Mock(), Mock(), Mock(), lambda: 1
         address.recall({ONE, TWO})
         address.wake_clients(KNOWN, ())
+
+    def prove_lease(self, claimed):
+        proof = Future()
+        proof.set_result(self.has_lease)
+        return proof
 
     def calls(self, now_s, *awaited):
         """Returns the number of announcements, and the connections that were tickled."""
@@ -77,6 +86,14 @@ def test_a_call_does_not_begin_before_the_last_wave_of_the_previous_one(primary)
 def test_no_client_is_called_without_the_floating_ip(primary):
     primary.address.left_s = lambda: None
     assert primary.calls(1, b"one") == SILENCE
+
+
+def test_no_announcement_is_repeated_without_a_proof_of_the_node_lease(primary):
+    assert primary.address.announce.call_count == 3
+    primary.has_lease = False
+    assert primary.calls(1, b"one")[0] == 0
+    primary.address.wake_clients(KNOWN, ())
+    assert primary.address.announce.call_count == 1
 
 
 def test_a_link_that_is_down_does_not_fail_the_grace_period(primary):
