@@ -10,54 +10,18 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import re
-import threading
 import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from fs.kernel._device import kernel_name
+from fs.kernel._kernel_log import LOG
 from fs.mount import _dm
 
 SYS_BLOCK = Path("/sys/class/block")
-_REFUSAL = re.compile(rb"critical space allocation error, dev ([\w-]+),")
-_NVME_PATH = re.compile(r"(?<=\d)c\d+(?=n\d+$)")
 _FULL_POOL = re.compile(r"thin-pool \d+ ((\d+)/\2 |.* out_of_data_space )")
 """The status of a pool that has no blocks left for metadata, or for data."""
-_RECORD_BYTES = 8192
-
-
-class RefusalLog:
-    """Follows the kernel log from the first call on. May be used by any thread, and never waits."""
-
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._fd: int | None = None
-        self._lock = threading.Lock()
-        self._refused_s: dict[str, float] = {}
-
-    def read(self) -> dict[str, float]:
-        """Returns when the newest refusal of each disk was read, by the kernel's name of the disk."""
-        with self._lock:
-            with contextlib.suppress(OSError):  # The log is read to its end, or this node cannot read it.
-                for record in self._records():
-                    for found in _REFUSAL.finditer(record):
-                        self._refused_s[_NVME_PATH.sub("", found[1].decode())] = time.monotonic()
-            return dict(self._refused_s)
-
-    def _records(self) -> Iterator[bytes]:
-        if self._fd is None:
-            self._fd = os.open(self._path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-            os.lseek(self._fd, 0, os.SEEK_END)
-        while True:
-            with contextlib.suppress(BrokenPipeError):  # Unread records were overwritten.
-                if not (record := os.read(self._fd, _RECORD_BYTES)):
-                    return
-                yield record
-
-
-LOG = RefusalLog("/dev/kmsg")
 
 
 class SpaceWatch:
@@ -65,12 +29,12 @@ class SpaceWatch:
 
     def __init__(self, devices: Iterable[str]) -> None:
         self._devices = tuple(devices)
-        self._known = LOG.read()
+        self._known = LOG.refusals()
         self._refused_s = -math.inf
 
     def since_refusal_s(self) -> float:
         """Returns the time since one of the disks last refused a write, or infinity. No disk I/O."""
-        if (refused := LOG.read()) != self._known:
+        if (refused := LOG.refusals()) != self._known:
             disks = {disk for device in self._devices for disk in _disks(SYS_BLOCK / kernel_name(device))}
             times = [at_s for disk, at_s in refused.items() - self._known.items() if disk in disks]
             self._known, self._refused_s = refused, max([self._refused_s, *times])

@@ -104,6 +104,8 @@ class MountPoint:
         options = found.options.union(self._errors.options())
         if self._writes_failed or options & _STOPPED or self._errors.stopped_file_system():
             return True
+        if self._journal.was_aborted():
+            return True
         try:
             os.close(os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
         except OSError as error:

@@ -71,6 +71,7 @@ BYTES_NEEDED = 4096
 
 _EXT_MAGIC = 0xEF53
 _EXT_HAS_JOURNAL = 0x0004
+_EXT_FAST_COMMIT = 0x0400
 _EXT_NEEDS_RECOVERY = 0x0004
 _EXT_64BIT = 0x0080
 _EXT_STATE_ERRORS = 0x0002
@@ -96,6 +97,7 @@ class SuperBlock:
     """ext4's count of the errors since the last repair."""
     orphans: bool = False
     """Files were deleted while they were open, and the next mount frees them."""
+    fast_commit: bool = False
     quotas: frozenset[str] = frozenset()
     """The quotas that it counts, as its mount options."""
     uuid: bytes = b""
@@ -152,6 +154,7 @@ def parse(head: bytes) -> SuperBlock | None:
         had_errors=bool(state & _EXT_STATE_ERRORS),
         journal_bytes=high << 32 | low,
         errors=struct.unpack_from("<I", head, 1024 + 404)[0],
+        fast_commit=bool(compat & _EXT_FAST_COMMIT),
         orphans=bool(struct.unpack_from("<I", head, 1024 + 232)[0] or ro_compat & _EXT_ORPHAN_PRESENT),
         quotas=frozenset(name for name, at in quota_inodes.items() if any(head[1024 + at : 1028 + at])),
         uuid=head[1024 + 104 : 1024 + 120],

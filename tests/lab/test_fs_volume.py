@@ -270,9 +270,9 @@ def test_a_primary_that_lost_its_disk_releases_everything(lab: Lab, fresh: Calla
     preempt = f"{out} --preempt-abort --param-rk=$1 --param-sark=0xa1 --prout-type=5"
     n2.sh(f"({register}) && {preempt}", "0xb2")
     second.take()
-    # The journal aborts at the sync; ext4 counts it at the next change.
-    n1.sh("cd /srv/v1/export; touch late; sync -f .; touch later", check=False)
-    assert first.do("observe")["damaged"]
+    # The journal aborts at the sync. ext4 would count that only at the next change.
+    n1.sh("cd /srv/v1/export; touch late; sync -f .", check=False)
+    wait_until(lambda: first.do("observe")["damaged"], "the aborted journal to be noticed", 30)
     first.do("stop_nfsd")
     first.do("stop_tracking")
     refused = first.ask("unmount", **{"with": {"force": True}})

@@ -6,6 +6,7 @@ import contextlib
 import errno
 import logging
 import os
+import re
 import struct
 import time
 from pathlib import Path
@@ -13,12 +14,15 @@ from pathlib import Path
 from fs.kernel import _libc
 from fs.kernel._device import ioctl, kernel_name
 from fs.kernel._host_settings import HOST
+from fs.kernel._kernel_log import LOG
 from fs.kernel.host_settings import XFS_INTERVAL
 from fs.kernel.threads._periodic import JOBS
+from fs.mount import superblock
 from fs.mount.durability import _xfs_replay, journal
 from fs.mount.durability.journal import Backlog, Commits
 
 JBD2 = Path("/proc/fs/jbd2")
+EXT4 = Path("/proc/fs/ext4")
 XFS = Path("/sys/fs/xfs")
 _XFS_WORKER_WITHIN_S, _XFS_POLL_S = 1.5, 0.01
 _XFS_SHORT_BYTES = 128 << 10
@@ -54,6 +58,10 @@ class Journal:
 
     def probe(self) -> None:
         """Raises OSError with EIO if the journal was aborted. It waits for the disk."""
+
+    def was_aborted(self) -> bool:
+        """Returns whether the kernel has given the journal up without stopping the file system. No disk I/O."""
+        return False
 
     def backlog_bytes(self) -> int | None:
         """How much a mount would have to replay now, or None if that is unknown. No disk I/O. Any thread."""
@@ -124,7 +132,10 @@ class Ext4Journal(Journal):
 
     _statistics: Path | None = None
     _backlog = Backlog()
-    _is_failing = _is_stopping = False
+    _is_failing = _is_stopping = _has_fast_commits = False
+
+    def prepare(self, options: str, *, expect_clean: bool) -> None:
+        LOG.forget_journal(kernel_name(self._device))
 
     def start(self) -> None:
         self._is_stopping = False
@@ -147,8 +158,12 @@ class Ext4Journal(Journal):
         system. A checkpoint fails without that record (`jbd2_journal_flush`)."""
         self.checkpoint()
 
+    def was_aborted(self) -> bool:
+        aborted = LOG.aborted_journals()
+        return bool(aborted) and kernel_name(self._device) in aborted
+
     def backlog_bytes(self) -> int | None:
-        return _backlog_bytes.get(self._volume)
+        return None if self._has_fast_commits else _backlog_bytes.get(self._volume)
 
     def find_statistics(self) -> Path:
         """jbd2 names a journal after its device and its inode."""
@@ -162,8 +177,22 @@ class Ext4Journal(Journal):
             _libc.write_back(fd)
 
     def checkpoint(self) -> None:
-        """Stops all writers until the journal is empty."""
-        ioctl(self._mount_point, _CHECKPOINT, bytes(4))
+        """Stops all writers until the journal is empty. It does nothing with fast commits, where it can deadlock.
+
+        The ioctl holds `j_barrier` while it waits for a commit. That commit waits for a fast commit that has begun,
+        and `jbd2_fc_begin_commit` waits for `j_barrier` (seen on Linux 6.12.113)."""
+        self._has_fast_commits = self.uses_fast_commits()
+        if not self._has_fast_commits:
+            ioctl(self._mount_point, _CHECKPOINT, bytes(4))
+
+    def uses_fast_commits(self) -> bool:
+        """A mount keeps using them after tune2fs has removed the feature, which only its statistics show."""
+        statistics = _libc.try_read_text(EXT4 / kernel_name(self._device) / "fc_info")
+        if re.search(r"^[1-9]\d* (commits|ineligible)$", statistics, re.MULTILINE):
+            return True
+        with open(self._device, "rb", buffering=0) as device:  # The mount keeps its superblock in the cache.
+            found = superblock.parse(device.read(superblock.BYTES_NEEDED))
+        return found is not None and found.fast_commit
 
     def _step(self) -> float:
         try:

@@ -5,7 +5,8 @@ import math
 import pytest
 
 from fs.health import _space
-from fs.health._space import RefusalLog, SpaceWatch
+from fs.health._space import SpaceWatch
+from fs.kernel._kernel_log import KernelLog
 
 
 @pytest.fixture
@@ -24,7 +25,7 @@ def kernel_logs(tmp_path, monkeypatch):
             file.write(f"3,901,77123456,-;{error} error, dev {disk}, sector 8192 op 0x1:(WRITE) flags 0x800\n")
 
     monkeypatch.setattr(_space, "SYS_BLOCK", tmp_path)
-    monkeypatch.setattr(_space, "LOG", RefusalLog(str(tmp_path / "kmsg")))
+    monkeypatch.setattr(_space, "LOG", KernelLog(str(tmp_path / "kmsg")))
     return log
 
 

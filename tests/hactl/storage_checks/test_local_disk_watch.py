@@ -9,6 +9,7 @@ import pytest
 
 from fs.address._tcp_path import TcpPath
 from fs.health import _space
+from fs.kernel._kernel_log import KernelLog
 from hactl.cli.disks import local, paths
 from hactl.config.local_disks import LocalDisk
 from hactl.errors import CommandFailed, RequestRefused
@@ -159,7 +160,7 @@ def test_a_device_that_is_full_or_has_shrunk_is_named(nodes, tmp_path, monkeypat
         (tmp_path / name).write_text(f"{text}\n")
     for module, name in ((_devices, "TARGETS"), (_devices, "SYS_BLOCK"), (_space, "SYS_BLOCK")):
         monkeypatch.setattr(module, name, tmp_path)
-    monkeypatch.setattr(_space, "LOG", _space.RefusalLog(str(tmp_path / "kmsg")))
+    monkeypatch.setattr(_space, "LOG", KernelLog(str(tmp_path / "kmsg")))
     monkeypatch.setattr(_space._dm, "status", lambda name: ("", 0, f"thin-pool 0 {pool} discard_passdown"))
     for text in ("", logged):
         (tmp_path / "kmsg").write_text(text)

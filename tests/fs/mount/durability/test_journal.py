@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from fs.kernel import _kernel_log
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
 from fs.kernel.threads._periodic import JOBS
@@ -104,6 +105,35 @@ def test_writers_get_time_to_catch_up_only_after_a_checkpoint_has_stopped_them(m
     assert ext4.calls == ["checkpoint"], "this one failed"
     ext4.empty()
     assert ext4.calls == ["checkpoint", "checkpoint", "wait"]
+
+
+@pytest.mark.parametrize(("feature", "commits", "calls"), [(0, 0, 1), (0x400, 0, 0), (0, 10, 0)])
+def test_fast_commits_rule_out_the_ioctl_even_if_the_feature_was_removed(
+    tmp_path, monkeypatch, feature, commits, calls
+):
+    head, made = bytearray(4096), []
+    head[1080:1082], head[1116:1118] = b"\x53\xef", (feature | 0x4).to_bytes(2, "little")
+    (tmp_path / "sdb2").write_bytes(head)
+    (tmp_path / "proc/sdb2").mkdir(parents=True)
+    (tmp_path / "proc/sdb2/fc_info").write_text(f"fc stats:\n{commits} commits\n0 ineligible\n")
+    monkeypatch.setattr(_journal, "EXT4", tmp_path / "proc")
+    monkeypatch.setattr(_journal, "ioctl", lambda *arguments: made.append(arguments))
+    ext4 = Ext4Journal("v1", str(tmp_path / "sdb2"), tmp_path)
+    for call in (ext4.checkpoint, ext4.probe, ext4.empty):
+        call()
+    assert len(made) == 3 * calls
+
+
+def test_an_aborted_journal_counts_for_its_own_device_until_the_next_mount(tmp_path, monkeypatch):
+    (tmp_path / "kmsg").touch()
+    monkeypatch.setattr(_journal, "LOG", _kernel_log.KernelLog(str(tmp_path / "kmsg")))
+    monkeypatch.setattr(_kernel_log, "_FRESH_S", 0)
+    ours, other = (Ext4Journal("v1", f"/dev/{name}", tmp_path) for name in ("dm-31", "dm-3"))
+    ours.prepare("", expect_clean=True)
+    (tmp_path / "kmsg").write_text("3,811,5340,-;Aborting journal on device dm-31-8.\n")
+    assert (ours.was_aborted(), other.was_aborted()) == (True, False)
+    ours.prepare("", expect_clean=True)
+    assert not ours.was_aborted()
 
 
 def test_the_xfs_backlog_is_measured_across_the_end_of_the_log() -> None:
