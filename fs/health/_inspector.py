@@ -4,10 +4,12 @@ waiting for the disk."""
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from fs.address._floating_ip import FloatingAddress
 from fs.address._link_events import NetworkEvents
 from fs.health import _network
+from fs.health._holds import hold_below
 from fs.health._network import Finding
 from fs.health._probes import NfsProbe, WriteProbe
 from fs.health.faults import ServiceCheck, ServiceFault
@@ -15,6 +17,7 @@ from fs.kernel._io_stats import io_counters, is_unused, pending_io
 from fs.model import Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.nfs._server import NfsServer
+from fs.nfs.load.hangs import Hang
 
 _FILE_SYSTEM_EVERY = 2
 """The file system is checked at every second call: no repair depends on it."""
@@ -23,6 +26,7 @@ _FILE_SYSTEM_EVERY = 2
 class Inspector:
     def __init__(self, spec: VolumeSpec, files: FileSystem, server: NfsServer, address: FloatingAddress) -> None:
         self.exported = spec.exported
+        self._device = spec.device
         self._files, self._server, self._address = files, server, address
         self._pending: set[tuple[str, int]] = set()
         self._counters: list[list[int]] = []
@@ -69,8 +73,26 @@ class Inspector:
             faults.update(self._disk_faults())
         else:
             self._pending = set()
-        done = self._files.io_done() if ServiceFault.NO_REPLY in faults else 0
-        return ServiceCheck(faults=faults, io_done=done, no_free_thread=self._nfs.waiting, uses_disks=uses_disks)
+        check = ServiceCheck(faults=faults, no_free_thread=self._nfs.waiting, uses_disks=uses_disks)
+        hang = self._server.governor.find_hang() if self.exported else None
+        return self._with_waits(check, hang) if hang or ServiceFault.NO_REPLY in faults else check
+
+    def _with_waits(self, check: ServiceCheck, hang: Hang | None) -> ServiceCheck:
+        """Adds what the requests wait for."""
+        hold = hold_below(self._device) or ("nfsd waits for the recorder or gssproxy" if hang and hang.upcall else None)
+        faults = dict(check.faults)
+        if hold and (ServiceFault.NO_REPLY in faults or ServiceFault.DISK_WAIT not in faults):
+            faults[ServiceFault.NO_REPLY] = f"requests wait, because {hold}"
+        elif hang and ServiceFault.DISK_WAIT not in faults:
+            faults.setdefault(ServiceFault.NO_REPLY, "a request hangs in the kernel although the disks answer")
+        return replace(
+            check,
+            faults=faults,
+            io_done=self._files.io_done(),
+            hung_ms=round(hang.waited_s * 1000) if hang else 0,
+            unexplained=hang is not None and not hang.behind_work and not self._pending,
+            held=hold is not None,
+        )
 
     def _disk_faults(self) -> Iterator[Finding]:
         """A few clients that wait for the disk leave nfsd enough threads to answer the probe."""

@@ -27,7 +27,7 @@ class ServiceFault(StrEnum):
     FROZEN = "frozen"
     """A request for write access to the file system is waiting."""
     NO_REPLY = "no-reply"
-    """An NFS request to the volume's own server is waiting."""
+    """An NFS request to the volume's own server is waiting, or a thread of that server hangs."""
     DISK_WAIT = "disk-wait"
     """A data device has requests in flight, and has completed none since the previous check."""
     GATE = "gate"
@@ -45,5 +45,11 @@ class ServiceCheck:
     """Changes while the disks complete I/O. It is read only while an NFS request is waiting."""
     no_free_thread: bool = False
     """Not even a request that needs no disk is answered, so clients cannot renew their NFS leases."""
+    hung_ms: int = 0
+    """For how long a blocked thread of nfsd has not run, if that is long enough to be a fault."""
+    unexplained: bool = False
+    """That thread waits at this moment neither for a disk nor for another thread that works."""
+    held: bool = False
+    """Requests wait for a suspended device, a full pool or an upcall."""
     uses_disks: bool = True
     """The volume may have had I/O since the previous check."""

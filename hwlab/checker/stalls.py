@@ -11,6 +11,8 @@ from hwlab.checker.timing import error_of
 
 DOINGS = ("fault", "command")
 UNREPORTED_MS_MAX = 5000.0
+HANG_UNREPORTED_MS_MAX = 15_000.0
+"""A few hung requests look like slow ones at first."""
 NO_ANSWER = (None, 3, 4)
 """The node did not answer `hactl status --check`, or the command failed because hactld did not."""
 RISK = "its storage fails requirements"
@@ -108,7 +110,10 @@ def first_unreported(
     from that node's next answer: a client needs time to notice that the service is back.
     """
     silent_since_ms = dict.fromkeys(history.nodes.values(), start_ms)
+    hangs_ms = [mark.until_ms or mark.at_ms for mark in history.marks if mark.what.startswith("hang-files ")]
     for check in checks:
+        if any(0 <= check.submit_ms - at_ms <= HANG_UNREPORTED_MS_MAX for at_ms in hangs_ms):
+            continue
         if complaint(check, volume) or cannot_know(history, check):
             silent_since_ms.pop(check.node, None)
         elif check.submit_ms - silent_since_ms.setdefault(check.node, check.done_ms) > UNREPORTED_MS_MAX:

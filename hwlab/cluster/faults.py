@@ -243,6 +243,12 @@ FAULTS = {
     "kill-recorder": FaultKind("SIGKILL to hactl-recorder", _script(service_faults.KILL_RECORDER)),
     "freeze-fs": FaultKind("fsfreeze the served file systems", _script(service_faults.FREEZE), undo="thaw-fs"),
     "thaw-fs": FaultKind("undo freeze-fs", _script(service_faults.THAW)),
+    "hang-files": FaultKind(
+        "requests for the files that were changed last hang in the kernel, while the disks answer",
+        _script(service_faults.HANG),
+        undo="unhang-files",
+    ),
+    "unhang-files": FaultKind("undo hang-files", _script(service_faults.UNHANG)),
     "saturate": FaultKind(
         f"client: {service_faults.SATURATING_WRITERS} processes write synchronously, as fast as they can",
         _script(service_faults.SATURATE),

@@ -89,3 +89,22 @@ for n in $(seq {SATURATING_WRITERS}); do
 done; wait'
 """
 RELIEVE = "[ ! -e /run/systemd/transient/hwlab-saturate.service ] || systemctl --no-block stop hwlab-saturate\n"
+
+# The write of a local process takes a file's lock, and then faults on a page of a suspended device. Requests for that
+# file wait uninterruptibly while the volume's disks are idle. After the undo the fault fails, so nothing is written.
+_HOLD_LOCKS = """import mmap, os, sys
+files = [os.path.join(top, name) for top, _, names in os.walk(sys.argv[1]) for name in names]
+files = [path for path in files if os.path.isfile(path)]
+for path in sorted(files, key=os.path.getmtime)[-16:]:
+    if os.fork() == 0:
+        page = mmap.mmap(os.open("/dev/mapper/hwlab-hang", os.O_RDONLY), 4096, prot=mmap.PROT_READ)
+        os.pwrite(os.open(path, os.O_WRONLY), page, 0)
+        os._exit(0)
+"""
+HANG = """[ -e /dev/mapper/hwlab-hang ] || dmsetup create hwlab-hang --table '0 8 error' || exit
+udevadm settle; dmsetup suspend hwlab-hang || exit
+""" + _on_served_volumes(
+    "systemd-run --quiet --collect --service-type=forking --property=GuessMainPID=no "
+    f"python3 -c '{_HOLD_LOCKS}' \"/srv/$volume/export\""
+)
+UNHANG = "[ ! -e /dev/mapper/hwlab-hang ] || { dmsetup resume hwlab-hang && dmsetup remove --deferred hwlab-hang; }\n"

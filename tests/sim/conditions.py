@@ -43,7 +43,7 @@ class Conditions(Observer):
         for (host, volume), path in self._paths.items():
             mount = host.kernel.mounts.get(volume)
             unreliable = path.cuts or path.lose_request or path.lose_reply or path.blind or path.late or path.unit.full
-            held = mount is not None and (mount.frozen or mount.overloaded)
+            held = mount is not None and (mount.frozen or mount.overloaded or mount.hung_at is not None)
             unfit = host.python_error or not host.kernel.connected or host.kernel.vlan or host.kernel.slow_ms
             faulty = unreliable or held or unfit or volume in self._cluster.damaged
             self._note((host, volume), bool(faulty), (path.logins, host.kernel.service_faults[volume]))

@@ -32,6 +32,9 @@ GIVE_UP_MS = (None, 5000.0, 8000.0)
 SERVICE_FACTOR = 2
 """Faults of the service last longer than others, so that many exceed the time in which they must be reported."""
 
+HANG_FACTOR = 8
+"""A hung thread moves its volume only after 20 s."""
+
 PAUSE_FACTOR = 3
 
 MOMENT_WAIT_MS = 4000.0
@@ -472,6 +475,11 @@ class Faults:
     def _overload(self, host: Host, lasts: float, dice: random.Random) -> None:
         self._hold(host.kernel.mounts.get(self._volume_on(host, dice)), "overloaded", lasts)
 
+    def _hang_thread(self, host: Host, lasts: float, dice: random.Random) -> None:
+        if (mount := host.kernel.mounts.get(self._volume_on(host, dice))) and mount.hung_at is None:
+            mount.hung_at = self._world.now
+            self._after(lasts * HANG_FACTOR, lambda: setattr(mount, "hung_at", None))
+
     def _hold(self, mount: Mount | None, condition: str, lasts: float) -> None:
         if mount is not None:
             setattr(mount, condition, True)
@@ -504,6 +512,7 @@ class Faults:
             host.kernel.connect(True)
             for mount in host.kernel.mounts.values():
                 mount.frozen = mount.overloaded = False
+                mount.hung_at = None
             host.files.slow = False
             host.kernel.slow_ms = 0.0
             host.python_error = ""

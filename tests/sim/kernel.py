@@ -16,6 +16,7 @@ from fencing.testing.fake import FakeLabels
 from fs.errors import Busy, NotPossible
 from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import GateMessages, GraceStatus, LinkAnswers, VolumeSpec
+from fs.nfs.load.hangs import HUNG_AFTER_S, LOOK_EVERY_S
 from tests.hactl.volume.fake_service import FakeService
 
 from .disk import SUPERBLOCK, Path, Write, pack, unpack
@@ -30,6 +31,8 @@ FIRST_DATA_BLOCK = 100
 UNMOUNT_PATIENCE_MS = 2000
 DAMAGE_FOUND_MS = 2000
 """This long after each mount, a client touches the damaged part of a file system."""
+
+HUNG_MS = HUNG_AFTER_S * 1000
 
 
 class Mount:
@@ -46,6 +49,8 @@ class Mount:
         """By `fsfreeze`: writes wait, and reads are answered."""
         self.overloaded = False
         """Other work occupies all threads of nfsd: requests wait while the disk completes I/O."""
+        self.hung_at: float | None = None
+        """Since when a thread of nfsd hangs in a write. Reads are answered, and keep the disk busy now and then."""
         self._under_way: set[int] = set()
         self._waiting: dict[int, list[Callable[[bool], None]]] = {}
 
@@ -197,7 +202,10 @@ class Kernel:
         return self._replies(volume) and volume in self.tracked
 
     def takes_writes(self, volume: str) -> bool:
-        return self._replies(volume) and not (self.mounts[volume].broken or self.mounts[volume].frozen)
+        if not self._replies(volume):
+            return False
+        mount = self.mounts[volume]
+        return not (mount.broken or mount.frozen) and mount.hung_at is None
 
     def read(self, volume: str, number: int) -> int | None:
         return self.mounts[volume].cache.get(number, 0) if self.takes_reads(volume) else None
@@ -358,7 +366,14 @@ class SimVolumeService(FakeService):
         elif mount.frozen:
             faults[ServiceFault.FROZEN] = "the file system is frozen, and writes wait"
         waits = ServiceFault.NO_REPLY in faults
-        return ServiceCheck(faults=faults, io_done=self.io_done() if waits else 0, no_free_thread=waits)
+        now = self._host.world.now
+        if mount is None or mount.hung_at is None or (hung_ms := now - mount.hung_at - LOOK_EVERY_S * 1000) < HUNG_MS:
+            return ServiceCheck(faults=faults, io_done=self.io_done() if waits else 0, no_free_thread=waits)
+        faults.setdefault(ServiceFault.NO_REPLY, "a request hangs in the kernel")
+        unexplained = not (mount.overloaded or mount.queued) and self._host.world.random.random() < 0.5
+        return ServiceCheck(
+            faults=faults, io_done=self.io_done(), no_free_thread=waits, hung_ms=round(hung_ms), unexplained=unexplained
+        )
 
     def since_refusal_s(self) -> float:
         return (self._host.world.now - self._path.no_space_at) / 1000
@@ -375,7 +390,7 @@ class SimVolumeService(FakeService):
 
     def io_done(self) -> int:
         mount = self._kernel.mounts.get(self._name)
-        busy = mount is not None and mount.overloaded and not self._path.cuts
+        busy = mount is not None and (mount.overloaded or mount.hung_at is not None) and not self._path.cuts
         return self._path.answered + (int(self._host.world.now) if busy else 0)
 
     def note_admitting(self) -> None:
@@ -445,7 +460,11 @@ class SimVolumeService(FakeService):
         return ""
 
     def flush(self) -> None:
-        pass
+        self._outwait_hang()
+
+    def _outwait_hang(self) -> None:
+        while (mount := self._kernel.mounts.get(self._name)) and mount.hung_at is not None:
+            pause(self._host.world.current, 50)
 
     def trouble(self) -> str:
         return ""
@@ -507,6 +526,7 @@ class SimVolumeService(FakeService):
         self._kernel.close_gate(self._name)
 
     def stop_nfsd(self) -> None:
+        self._outwait_hang()
         while (mount := self._kernel.mounts.get(self._name)) and mount.frozen and self._name in self._kernel.exported:
             pause(self._host.world.current, 50)  # Its threads wait for write access.
         self._work(1, 10)

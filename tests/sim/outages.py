@@ -4,7 +4,7 @@ Whenever clients cannot use a volume for more than `SILENT_MS`, `hactl status --
 every node whose hactld can answer. A volume that an administrator stopped is exempt. A reinstalled node that has not
 rejoined the cluster must fail the check too, but it may never have heard the name. The status is computed only during
 such an outage. For a primary in the wrong VLAN, the outage counts once the link test has had `LINK_TEST_MS` in which
-the daemons worked and another node reached the clients.
+the daemons worked and another node reached the clients. A single hung thread has `HANG_MS` more.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 SILENT_MS = 5000
 LINK_TEST_MS = 5000
+HANG_MS = 10_000
 LOOK_EVERY_MS = 100
 REINSTALLED = "has no record of its votes and promises"
 
@@ -76,10 +77,18 @@ class Outages:
                 self._in_place_at[volume] = now
             if now - served_at < LOOK_EVERY_MS:
                 continue
-            if self._usable(volume) or (astray and self._tested_ms(volume) < LINK_TEST_MS):
+            if (
+                self._usable(volume)
+                or self._has_new_hang(volume)
+                or (astray and self._tested_ms(volume) < LINK_TEST_MS)
+            ):
                 self._usable_at[volume] = now
             elif (outage_ms := now - max(served_at, self._usable_at[volume])) > SILENT_MS:
                 self._must_be_reported(volume, outage_ms)
+
+    def _has_new_hang(self, volume: str) -> bool:
+        mounts = (host.kernel.mounts.get(volume) for host in self._cluster.hosts.values())
+        return any(each and each.hung_at is not None and self._world.now - each.hung_at < HANG_MS for each in mounts)
 
     def _tested_ms(self, volume: str) -> float:
         others = [host for host in self._cluster.hosts.values() if not host.kernel.vlan]

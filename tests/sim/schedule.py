@@ -83,6 +83,7 @@ FAULTS = {
     "kill-recorder": 2,
     "freeze-file-system": 2,
     "overload": 2,
+    "hang-thread": 2,
     "damage": 2,
     "unmount": 1,
     "break-python": 2,

@@ -153,6 +153,16 @@ def test_a_frozen_or_overloaded_server_keeps_its_volume_and_is_reported(cluster:
     assert (server(cluster), cluster.checker.takeovers, complaints(primary)) == (primary, takeovers, [])
 
 
+def test_a_hung_writer_is_reported_and_the_volume_moves_although_reads_continue(cluster: Cluster) -> None:
+    old = server(cluster)
+    old.kernel.mounts["v1"].hung_at = cluster.world.now
+    run(cluster, 15_000)
+    assert reported_everywhere(cluster, "hangs") and server(cluster) is old
+    run(cluster, 25_000)
+    assert server(cluster) is not old and clients_are_served(cluster)
+    assert old.kernel.mounts["v1"].hung_at is not None
+
+
 def test_a_frozen_file_system_does_not_hold_up_a_planned_move(cluster: Cluster) -> None:
     primary = server(cluster)
     primary.kernel.mounts["v1"].frozen = True

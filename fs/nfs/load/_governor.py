@@ -22,6 +22,7 @@ from fs.nfs._nfsd import Nfsd
 from fs.nfs.load import pool
 from fs.nfs.load._limit import HOST_LIMIT
 from fs.nfs.load._threads import PROC, NfsdThreads
+from fs.nfs.load.hangs import Hang, HangWatch
 from fs.nfs.load.pool import PoolPlan, PoolSample
 from fs.nfs.load.statistics import NfsCounters, NfsLoad, NullWaits, parse_counters
 
@@ -30,6 +31,7 @@ _log = logging.getLogger(__name__)
 LATE_S = 0.002
 """A free thread answers sooner. If the delay had another cause, it costs one look at the threads."""
 _RETRY_S = 2.0
+_HUNG_POLL_S = 0.2
 _watched: set[str] = set()
 """The volumes of this node whose pools are sampled regularly."""
 
@@ -50,6 +52,7 @@ class Governor:
         """None while nfsd must be left alone."""
         self._waits = NullWaits()
         self._late = False
+        self._hangs = HangWatch()
         self._ended: int | None = None
         """A lower bound of the requests that had ended at the last sample. nfsd counts a request when it begins."""
 
@@ -93,6 +96,23 @@ class Governor:
     @property
     def stuck(self) -> bool:
         return (plan := self._plan) is not None and plan.stuck
+
+    def find_hang(self) -> Hang | None:
+        """Belongs to the health check. While no request arrives, it reads only their counter, and that rarely."""
+        if self._hangs.is_due(now_s := time.monotonic()):
+            requests = counters.requests if (counters := self._counters()) else None
+            threads = {} if self._hangs.is_idle(requests) else self._threads.busy()
+            self._hangs = self._hangs.after(threads, requests, now_s)
+        return self._hangs.hang
+
+    def outwait_hang(self) -> None:
+        """Returns when no thread is known to hang, which may be never. It must precede a stop of nfsd.
+
+        The kernel would wait for that thread too, but with a mutex that all NFS servers of the host need."""
+        while self._hangs.hang is not None:
+            self._hangs = self._hangs.after(self._threads.busy(), None, time.monotonic())
+            if self._hangs.hang is not None:
+                time.sleep(_HUNG_POLL_S)
 
     def load(self) -> NfsLoad | None:
         """Waits neither for the disk nor for nfsd."""
@@ -161,6 +181,7 @@ class Governor:
             threads=threads,
             busy=blocked + running + unknown,
             blocked=blocked + unknown,
+            hangs=self._hangs.hang is not None,
             progress=self._io_done() + (sum(counters.data_bytes.values()) if counters else 0),
             ceiling=pool.ceiling(total, available, self._server.block_bytes()),
         )

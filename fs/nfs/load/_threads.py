@@ -7,14 +7,19 @@ process IDs that were given out during that write, so those IDs are noted, in a 
 from __future__ import annotations
 
 import contextlib
+import re
 import threading
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 from fs.kernel import _libc
+from fs.nfs.load.hangs import BusyThread
 
 PROC = Path("/proc")
+_SWITCHES = re.compile(r"ctxt_switches:\s+(\d+)")
+_UPCALL = re.compile(r"cld_|gssp_|rpc_wait_bit")
+"""Where a thread waits for the recorder (`cld_pipe_upcall`), or for an RPC to gssproxy or a status monitor."""
 _starting = threading.Lock()
 """Keeps the IDs of two volumes apart. It delays nothing, since the kernel changes one server at a time anyway."""
 
@@ -43,6 +48,14 @@ class NfsdThreads:
 
     def states(self) -> tuple[int, int, int]:
         """How many of the known threads are idle, how many are blocked, and how many are otherwise busy."""
+        states = Counter(self._states().values())
+        idle, blocked = states[self._idle_state], states["D"]
+        return idle, blocked, states.total() - idle - blocked
+
+    def busy(self) -> dict[int, BusyThread]:
+        return {pid: _busy(pid, state) for pid, state in self._states().items() if state != self._idle_state}
+
+    def _states(self) -> dict[int, str]:
         with self._lock:
             known = set(self._known())
         found = {pid: state for pid in known if (state := _state(pid))}
@@ -50,11 +63,9 @@ class NfsdThreads:
             with self._lock:
                 self._pids = self._known() - ended
                 self._save()
-        states = Counter(found.values())
-        if "I" in states:  # Older kernels show an idle thread as S. In newer ones, S is a wait for an upcall.
+        if "I" in found.values():  # Older kernels show an idle thread as S. In newer ones, S is a wait for an upcall.
             self._idle_state = "I"
-        idle, blocked = states[self._idle_state], states["D"]
-        return idle, blocked, len(found) - idle - blocked
+        return found
 
     def _known(self) -> set[int]:
         if self._pids is None:
@@ -78,6 +89,12 @@ def _between(before: int, after: int) -> set[int]:
         return set(range(before + 1, after + 1))
     # The IDs have wrapped around.
     return {pid for entry in PROC.iterdir() if entry.name.isdigit() and not after < (pid := int(entry.name)) <= before}
+
+
+def _busy(pid: int, state: str) -> BusyThread:
+    switches = sum(map(int, _SWITCHES.findall(_libc.try_read_text(f"{PROC}/{pid}/status"))))
+    upcall = state == "D" and bool(_UPCALL.search(_libc.try_read_text(f"{PROC}/{pid}/wchan")))
+    return BusyThread(blocked=state == "D", switches=switches, upcall=upcall)
 
 
 def _state(pid: int) -> str | None:

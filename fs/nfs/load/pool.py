@@ -49,6 +49,8 @@ class PoolSample:
     busy: int
     blocked: int
     """The busy threads that wait for the disk or for a lock."""
+    hangs: bool = False
+    """One of them has not run for seconds, although others may transfer data."""
     progress: int
     """Changes whenever nfsd or the disk transfers data."""
     ceiling: int
@@ -128,7 +130,7 @@ class PoolPlan:
     def _shrunk(self, sample: PoolSample, moved: bool) -> int:
         """The kernel waits for a thread that it stops, and holds a mutex of all the host's NFS servers meanwhile. So no
         thread is stopped while one may hang."""
-        if self.limit is not None or (sample.blocked and not moved):
+        if self.limit is not None or sample.hangs or (sample.blocked and not moved):
             return self.threads
         return min(self.threads, max(self.minimum, self.threads // 2, 2 * self.peak))
 

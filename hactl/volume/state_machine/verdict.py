@@ -15,6 +15,10 @@ Rules
       `REGRACE_MS`, NFS leases may expire, so the clients must reclaim their state afterwards.
   H7  Storage that is out of space refuses the writes of every node. That is only reported, and it explains a server
       that does not reply and a recorder that exits.
+  H8  A single thread that has not run for `STALLED_MS` hangs, whatever the others do. The node asks for a handover once
+      nothing has explained that wait for `UNEXPLAINED_MS` in all. A saturated disk always explains it.
+  H9  A suspended device, a full pool and an upcall hold requests back. That is only reported, and the times of H5 and
+      H8 begin again afterwards.
 """
 
 from __future__ import annotations
@@ -34,6 +38,10 @@ REPORT_MS = 2500
 """A delay that is shorter is not worth a report. A report must be in `hactl status` within 5 s."""
 STALLED_MS = 20_000
 """Longer than the 15 s for which nfsd waits for gssproxy."""
+UNEXPLAINED_MS = 3000
+"""Several checks, because one of them may fall between two requests of a busy disk."""
+EARLIER_WAIT_MS = 5000
+"""So much of a wait counts from before it was found. Any earlier part may have had an excuse."""
 FREE_REPAIRS = 3
 REPAIR_WINDOW_MS = 60_000
 REPAIR_PAUSE_MS, REPAIR_PAUSE_MAX_MS = 2000, 16_000
@@ -74,6 +82,8 @@ POLICIES = {
     ServiceFault.UNCHECKED: FaultPolicy(0, Remedy.REPORT),
 }
 _WAITING = (ServiceFault.NO_REPLY, ServiceFault.FROZEN, ServiceFault.DISK_WAIT)
+_EXCUSES = {ServiceFault.FROZEN, ServiceFault.DISK_WAIT, ServiceFault.SPACE}
+"""These faults explain a thread that does not run."""
 REPAIRABLE = tuple(
     fault for fault, policy in POLICIES.items() if policy.remedy not in (Remedy.HAND_OVER, Remedy.REPORT)
 )
@@ -104,6 +114,11 @@ class Health:
     io_done: int = 0
     io_ms: int = 0
     """When `io_done` last changed, or no request was waiting."""
+    held: bool = False
+    hung_ms: int | None = None
+    """Since when a thread of nfsd hangs without an excuse (H8)."""
+    unexplained_ms: int = 0
+    """For how much of that time it had nothing to wait for."""
     repairs: tuple[tuple[int, str], ...] = ()
     """The time and the cause of each repair within `REPAIR_WINDOW_MS`."""
     network_losses: int = 0
@@ -117,14 +132,15 @@ class Health:
         faults = {fault: text for fault, text in check.faults.items() if not (paused and fault in _WAITING)}
         if ServiceFault.UNCHECKED in faults and ServiceFault.NETWORK in self.faults:
             faults = {**self.faults, **faults}  # An unknown outcome does not bring the network back.
-        stalled = ServiceFault.NO_REPLY in faults and ServiceFault.FROZEN not in faults
+        stalled = ServiceFault.NO_REPLY in faults and ServiceFault.FROZEN not in faults and not check.held
         cut_off = check.no_free_thread or faults.keys() & _CUTTING_OFF
         health = replace(
-            self._with_network(ServiceFault.NETWORK in faults, now_ms),
+            self._with_network(ServiceFault.NETWORK in faults, now_ms)._with_hang(check, now_ms, paused=paused),
             now_ms=now_ms,
             faults=faults,
             since_ms={fault: self.since_ms.get(fault, now_ms) for fault in faults},
             served_ms=self.served_ms if cut_off else now_ms,
+            held=check.held,
             io_done=check.io_done,
             io_ms=self.io_ms if stalled and check.io_done == self.io_done else now_ms,
             repairs=tuple(repair for repair in self.repairs if now_ms - repair[0] < REPAIR_WINDOW_MS),
@@ -154,6 +170,11 @@ class Health:
         """The reported fault has lasted for `REPORT_MS`."""
         fault = self.verdict.fault
         return fault is not None and self.now_ms - self.since_ms.get(fault, self.now_ms) >= REPORT_MS
+
+    @property
+    def hangs(self) -> bool:
+        """A step that needs the file system is unlikely to end."""
+        return self.unexplained_ms >= UNEXPLAINED_MS
 
     @property
     def connected(self) -> bool:
@@ -189,6 +210,14 @@ class Health:
             losses = losses + 1 if recent else 1
         return replace(self, network_losses=losses, network_down_ms=now_ms)
 
+    def _with_hang(self, check: ServiceCheck, now_ms: int, *, paused: bool) -> Health:
+        if not check.hung_ms or paused or check.held or check.faults.keys() & _EXCUSES:
+            return self if self.hung_ms is None else replace(self, hung_ms=None, unexplained_ms=0)
+        if self.hung_ms is None or now_ms - check.hung_ms > self.hung_ms + REPORT_MS:  # It is another wait.
+            return replace(self, hung_ms=now_ms - min(check.hung_ms, EARLIER_WAIT_MS), unexplained_ms=0)
+        passed_ms = min(now_ms - self.now_ms, CHECK_EVERY_MS)
+        return replace(self, unexplained_ms=self.unexplained_ms + passed_ms * check.unexplained)
+
     def _judge(self) -> HealthVerdict:
         for fault in ServiceFault:
             if fault in self.faults and self.now_ms - self.since_ms[fault] >= POLICIES[fault].confirm_ms:
@@ -200,9 +229,12 @@ class Health:
     def _verdict_on(self, fault: ServiceFault) -> HealthVerdict:
         verdict, remedy = HealthVerdict(fault=fault, text=self.faults[fault]), POLICIES[fault].remedy
         if fault is ServiceFault.NO_REPLY:
-            if self.now_ms - self.io_ms < REPORT_MS:
+            if self.held:
+                return verdict
+            hung = self.hangs and self.hung_ms is not None and self.now_ms - self.hung_ms >= STALLED_MS
+            if self.now_ms - self.io_ms < REPORT_MS and not self.unexplained_ms:
                 return replace(verdict, text="nfsd is overloaded: requests wait for a thread while the disks are busy")
-            return replace(verdict, hand_over=self.now_ms - self.io_ms >= STALLED_MS)
+            return replace(verdict, hand_over=hung or self.now_ms - self.io_ms >= STALLED_MS)
         if fault not in REPAIRABLE:
             return replace(verdict, hand_over=remedy is Remedy.HAND_OVER)
         hand_over_first = remedy is Remedy.HAND_OVER_OR_REPAIR

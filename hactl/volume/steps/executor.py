@@ -96,6 +96,8 @@ class Executor(BlockingCalls):
         self._grace_look: asyncio.Future[bool] | None = None
         self._sound_s, self._acquiring = self._now_s(), False
         self.departure = Departure(self._volume, self, gate)
+        self.hangs = False
+        """A thread of nfsd hangs. A departure then skips the flush, which would wait for as long as others read."""
 
     @property
     def clients(self) -> ClientCounts | None:
@@ -165,13 +167,14 @@ class Executor(BlockingCalls):
                 await self._gate.shut(self._volume)
                 return await self.on_service(lambda service: service.reset())
             case VolumeStep.SHUT:
+                forced = run.forced or self.hangs
                 if not run.forced:
-                    await self.departure.prepare()
+                    await (self.departure.finish_requests() if forced else self.departure.prepare())
                 with self.timeline.time(run.step):
                     await self._gate.shut(self._volume)
                     await self.on_service(lambda service: service.remove_address())
                 self._reclaim = ReclaimWatch()
-                if run.forced:
+                if forced:
                     await self.on_service(lambda service: service.thaw())
                     await self.on_units(lambda service: service.stop_units(0))
             case VolumeStep.UNEXPORT:

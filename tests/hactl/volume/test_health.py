@@ -136,6 +136,58 @@ def test_a_frozen_file_system_explains_a_silent_server_even_just_after_the_thaw(
     assert not any(each.repair or each.hand_over for each in frozen + thawed)
 
 
+def hung(health, for_ms, *faults, idle_every=1, waited_ms=5000, paused=False, **more):
+    """One thread hangs while the disks complete the reads of others. Returns the last state and all verdicts."""
+    verdicts = []
+    for number in range(for_ms // 500):
+        check = ServiceCheck(
+            faults=dict.fromkeys((ServiceFault.NO_REPLY, *faults), "it hangs"),
+            io_done=health.now_ms,
+            hung_ms=waited_ms + 500 * number,
+            unexplained=bool(idle_every) and number % idle_every == 0,
+            **more,
+        )
+        health = health.after(check, health.now_ms + 500, paused=paused)
+        verdicts.append(health.verdict)
+    return health, verdicts
+
+
+@pytest.mark.parametrize("idle_every", [1, 4])
+def test_one_hung_thread_is_reported_and_hands_over_after_20_s_while_others_read(idle_every):
+    _, verdicts = hung(healthy(), 30_000, idle_every=idle_every)
+    assert verdicts[verdict.REPORT_MS // 500].text == "it hangs"
+    assert [each.hand_over for each in verdicts] == [False] * 30 + [True] * 30
+
+
+def test_a_thread_that_waits_for_a_saturated_disk_moves_nothing():
+    _, verdicts = hung(healthy(), 600_000, idle_every=0)
+    assert "overloaded" in verdicts[-1].text and not any(each.hand_over for each in verdicts)
+
+
+@pytest.mark.parametrize(
+    "excuse", [ServiceFault.FROZEN, ServiceFault.SPACE, ServiceFault.DISK_WAIT, {"held": True}, {"paused": True}]
+)
+def test_the_time_for_which_a_thread_was_held_never_counts(excuse):
+    faults, more = ((), excuse) if isinstance(excuse, dict) else ((excuse,), {})
+    health, held = hung(healthy(), 600_000, *faults, **more)
+    _, released = hung(health, 14_000, waited_ms=605_000)
+    assert not any(each.hand_over for each in held + released)
+
+
+def test_waits_of_different_requests_do_not_add_up():
+    health = healthy()
+    for _ in range(10):
+        health, verdicts = hung(health, 10_000)
+        assert not any(each.hand_over for each in verdicts)
+
+
+def test_a_server_whose_threads_are_all_held_keeps_its_volume():
+    health, check = healthy(), ServiceCheck(faults={ServiceFault.NO_REPLY: "suspended"}, held=True)
+    for _ in range(200):
+        health = health.after(check, health.now_ms + 500)
+    assert (health.verdict.text, health.verdict.hand_over) == ("suspended", False)
+
+
 def test_the_time_of_the_last_healthy_check_survives_repairs_that_fail():
     """It decides whether clients need a new grace period."""
     start = healthy()

@@ -101,3 +101,9 @@ def test_an_outage_that_never_ends_is_judged_with_the_other_rules() -> None:
 def test_an_outage_during_which_nobody_asked_is_unknown() -> None:
     assert verdicts([]) == ["unknown"]
     assert judge(replace(good(), status_log=None)).verdict is RunVerdict.UNKNOWN
+
+
+def test_the_status_has_fifteen_seconds_to_report_a_few_hung_requests() -> None:
+    hang = ("hang-files n2", 0)
+    assert verdicts(answers("n1", FINE, 3, 15) + answers("n1", NAMED, 15.5, 19), 20, hang) == []
+    assert verdicts(answers("n1", FINE, 3, 15.5) + answers("n1", NAMED, 16, 19), 20, hang) == ["invalid"]
