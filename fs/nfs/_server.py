@@ -287,6 +287,7 @@ class NfsServer:
         self.governor.stop()
         self.nfs3.stopping()
         if self.nfsd_runs() or self.nfsd.listening():
+            self.governor.outwait_hang()
             self.nfsd.set_threads(0)
         self.nfsd.close_listener()
         self.nfs3 = self.nfs3.stopped()
