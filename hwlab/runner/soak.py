@@ -46,7 +46,7 @@ CLIENT_NETWORK = ("clients-down", "clients-unplug")
 """Only where the clients have a network of their own."""
 ONLY_ON_PRIMARY = (
     *("stop-nfsd", "delete-link", "link-down", "remove-address", "remove-routes"),
-    *("kill-recorder", "freeze-fs"),
+    *("kill-recorder", "freeze-fs", "hang-files"),
 )
 NOT_DRAWN = ("saturate", "lag", "reinstall", "upgrade-hactl", "reboot-and-wait", "delay-rejoin")
 """The first two are faults of the client, and other kinds cover the rest."""
