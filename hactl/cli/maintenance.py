@@ -11,6 +11,7 @@ import click
 from hactl.cli.changes import changing, end_with_plan, plan_option, unchanged
 from hactl.cli.client import POLL_S, CommandGroup, Exit, fail, named, wait_until
 from hactl.cli.options import NODE, confirm, timeout_option, whole_seconds, yes_option
+from hactl.cli.volume.plan import warn_of_deleted_files
 from hactl.protocol.client import call
 from hactl.protocol.nodes import DrainNode, ResumeNode, SetDrained, SetMaintenance
 from hactl.protocol.phases import VolumePhase
@@ -90,6 +91,8 @@ def _plan_drain(state: ClusterStatus, node: MemberStatus, *, is_lasting: bool) -
         unchanged(f"{node.name} is already drained and has no volume")
     able = {volume.name: {volume.server, *volume.ready} - {None} for volume in state.volumes}
     last = [name for name, nodes in able.items() if node.name in nodes and len(nodes) == 2]
+    for volume in held:
+        warn_of_deleted_files(volume)
     end_with_plan(
         f"{node.name} gets no volumes until {'it is resumed' if is_lasting else 'its hactld restarts'}",
         *(f"volume {each.name} moves to {' or '.join(each.ready)}, and its clients pause briefly" for each in held),

@@ -41,6 +41,9 @@ MOVE_BLOCKERS = "move-blockers"
 """An action without a session: what keeps the node's volumes busy. It is no part of the facts, because an older
 `hactl doctor` rejects facts that it does not know."""
 BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
+DELETED_FILES = "deleted-files"
+"""An action without a session: the deleted files that the clients of one volume have open."""
+DELETED_COMMAND = (sys.executable, "-m", "hactl.doctor._deleted_files")
 TEST_LINKS = "test-links"
 """An action without a session: sends packets from the links of the node's volumes."""
 LINKS_COMMAND = (sys.executable, "-m", "hactl.doctor._reach")
@@ -115,6 +118,8 @@ class PreflightRelay:
             return await _host_facts((*FACTS_COMMAND, *[LOCAL_DISKS] * (LOCAL_DISKS in request.args)))
         if request.act == MOVE_BLOCKERS:
             return await _host_facts(BLOCKERS_COMMAND)
+        if request.act == DELETED_FILES:
+            return await _host_facts((*DELETED_COMMAND, request.args.get("volume", "")), "open files")
         if request.act == TEST_LINKS:
             return await _host_facts((*LINKS_COMMAND, request.args.get("tests", "[]")), "links")
         if request.act == JOURNALS:

@@ -13,7 +13,7 @@ from hactl.cli.changes import warn_in_plan
 from hactl.cli.client import Exit, fail
 from hactl.cli.disks.local import NodeDisk
 from hactl.cli.disks.orders import WantedChange
-from hactl.cli.hosts.blockers import move_warning
+from hactl.cli.hosts.blockers import deleted_files_warning, move_warning
 from hactl.cluster.messages import HANDED_OVER
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -43,6 +43,8 @@ class Plan:
             moved = self.volume if callable(self.stall) else None  # Only a move looks its pause up.
             if moved and moved.server and (warning := move_warning(moved.name, moved.server)):
                 warn_in_plan(warning)
+            if moved:
+                warn_of_deleted_files(moved)
         had_backup = self.volume is not None and self.volume.server is not None and bool(self.volume.ready)
         if self.volume and had_backup and self.backups is not None and not self.backups and not force:
             what = f"no other node could take volume {self.volume.name} over afterwards"
@@ -54,6 +56,11 @@ class Plan:
         if self.backups is None:
             return "afterwards no node serves it"
         return f"afterwards {' or '.join(self.backups) or 'NO other node'} can take it over"
+
+
+def warn_of_deleted_files(volume: VolumeStatus) -> None:
+    if volume.server and (warning := deleted_files_warning(volume.name, volume.server)):
+        warn_in_plan(warning)
 
 
 force_option = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")

@@ -12,7 +12,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import VOLUME, config_option, timeout_option
 from hactl.cli.volume.change import READ_BACK_S, able_server, look, set_volume, wait_for_volume, whereabouts
-from hactl.cli.volume.plan import Plan, plan_option, planned_move
+from hactl.cli.volume.plan import Plan, plan_option, planned_move, warn_of_deleted_files
 from hactl.cli.volume.stopped import find_stopped, stop_state
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
@@ -51,6 +51,8 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
             return
     leave = planned_move(before, "")[0] if before.server else "a node writes the stop to the volume's label"
     stall = f"clients wait until `hactl volume start {name}`"
+    if planning:
+        warn_of_deleted_files(before)
     Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
     written_at = None
     with suppress(HaError):  # first, so that it stays stopped if its server fails before it has left

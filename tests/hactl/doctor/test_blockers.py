@@ -47,3 +47,11 @@ def test_a_plan_says_so_if_the_primary_cannot_be_asked(monkeypatch: pytest.Monke
 
     monkeypatch.setattr(blockers, "trial", refuse)
     assert "could not be checked" in (blockers.move_warning("v1", "n1") or "")
+
+
+def test_a_plan_names_the_clients_that_have_deleted_files_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = {"v1": {"192.0.2.7": ["a\x1b", "b", "c", "d"], "2001:db8::7": ["e"]}, "v2": {}}
+    monkeypatch.setattr(blockers, "trial", lambda *arguments: found[arguments[4]["volume"]])
+    warning = blockers.deleted_files_warning("v1", "n1") or ""
+    assert warning.endswith(r"192.0.2.7 (a\x1b, b, c and 1 more), 2001:db8::7 (e)")
+    assert blockers.deleted_files_warning("v2", "n1") is None
