@@ -255,3 +255,13 @@ def confirm(question: str, *, yes: bool = False) -> None:
 DISK = DiskName()
 VOLUME = Named("volume")
 NODE = Named("node")
+
+
+risk_option = click.option(
+    "--accept-risk",
+    is_flag=True,
+    help="Accept storage that failed `hactl preflight` or `hactl check`, and NFS clients that write to XFS.",
+)
+xfs_risk_option = click.option(
+    "--accept-risk", is_flag=True, help="Let clients write to XFS, where a crash can undo the edges of a hole."
+)

@@ -38,6 +38,8 @@ class ChangeSettings:
     protect_days: int | None = None
     replaces: str | None = None
     """The `exports_digest` from which the new `clients` and `exports` were derived. They then take effect at once."""
+    accept_risk: bool | None = None
+    """Lets clients write to an XFS volume for the first time."""
 
     def settings(self) -> dict[str, object]:
         """Returns the settings that change, under their names in the label."""
@@ -245,6 +247,7 @@ class VolumeChange(FromAnyRelease):
     snapshot_schedule: str | None = None
     protect_days: int | None = None
     replaces: str | None = None
+    accept_risk: bool | None = None
     leg_deadline_s: int | None = None
     compare_days: int | None = None
     retry: str = ""

@@ -17,7 +17,7 @@ from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
 from fs.mount.durability import mount_options
 from fs.mount.thin.schedule import SnapshotSchedule
 from fs.nfs import grace
-from fs.rules.access import NO_DORMANCY, chosen
+from fs.rules.access import NO_DORMANCY, READ_ONLY, chosen
 from fs.rules.syntax import table_of
 from fs.rules.table import ExportTable
 from hactl.errors import HaError, RefusalCode, RequestRefused
@@ -111,7 +111,23 @@ def with_settings(old: S, change: ChangeSettings) -> S:
             "NFSv3 cannot be combined with Kerberos or TLS, because its lock protocol bypasses both. "
             "Nothing was changed"
         )
+    if not change.accept_risk and not _has_xfs_risk(old):
+        refuse_xfs_risk(new)
     return new
+
+
+def _has_xfs_risk(volume: S) -> bool:
+    rules = table_of(volume.clients, volume.exports).access if volume.fstype == "xfs" else ()
+    return any(READ_ONLY not in rule.options for rule in rules)
+
+
+def refuse_xfs_risk(new: S) -> None:
+    """Raises RequestRefused if NFS clients may write to XFS (`fs/mount/durability/policy.py`)."""
+    if _has_xfs_risk(new):
+        raise RequestRefused(
+            "on XFS, a crash can bring back old data at the edges of a hole or truncation that an NFS client has just "
+            "made (docs/manual/applications.md). Use ext4, or add --accept-risk. Nothing was changed"
+        )
 
 
 def checked_schedule(text: str) -> str:

@@ -30,8 +30,8 @@ def measure(measurement: Measurement) -> None:
         _measure_writes(measurement, cluster, "ext4")
         _measure_pauses(measurement, cluster)
         cluster.serve_only([])
-        add_volume(cluster, "xfs", "/dev/ubdd", "--fs", "xfs")
-        add_volume(cluster, "thinxfs", "/dev/ubde", "--fs", "xfs", "--snapshots")
+        add_volume(cluster, "xfs", "/dev/ubdd", "--fs", "xfs", "--accept-risk")
+        add_volume(cluster, "thinxfs", "/dev/ubde", "--fs", "xfs", "--accept-risk", "--snapshots")
         _measure_writes(measurement, cluster, "XFS")
 
 

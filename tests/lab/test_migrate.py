@@ -165,6 +165,7 @@ def ready(lab: Lab) -> None:
 def test_clients_keep_their_mounts_locks_and_writes_through_the_migration_and_a_failover(lab: Lab) -> None:
     old, n1 = lab.hosts["old"], lab.hosts["n1"]
     prepare, plan, adopt, hand_over, retire, give_back, resume = manual(lab, make_data(lab, "partition"))
+    plan, adopt = (f"{command.rstrip()} --accept-risk" for command in (plan, adopt))  # The file system is XFS.
     allow_ssh(lab, old, n1)
     allow_ssh(lab, n1, old)
     old.sh(f"{BIND}; mkdir -p /etc/exports.d; {ADD_USER}")
@@ -241,7 +242,7 @@ def test_the_data_is_fenced_and_comes_back_unchanged(lab: Lab, layout: str) -> N
     describe = 'cd "$1" && stat -c "%a %U" . && ls -A && md5sum archive/*'
     before = old.sh(describe, "/srv/data")
     adopt = f"hactl volume adopt v1 {device} --label-disk {lab.disks['label'].device} --address {ADDRESS}/24 "
-    adopt += "--scope old --clients 10.77.1.0/24 --reuse-name"
+    adopt += "--scope old --clients 10.77.1.0/24 --reuse-name --accept-risk"
 
     def refused(command: str) -> str:
         done = n1.command.run(["sh", "-c", command], timeout_s=180, check=False)

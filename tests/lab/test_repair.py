@@ -100,7 +100,7 @@ def test_a_floating_ip_that_cannot_be_used_is_refused(lab: Lab) -> None:
 
 def test_xfs_that_cannot_be_mounted_is_stopped_from_a_node_without_its_disk_and_repaired(lab: Lab) -> None:
     n1, n3, part = lab.hosts["n1"], lab.hosts["n3"], f"{lab.disks['x'].device}-part2"
-    add(lab, "x", "x", "--fs xfs --node n1")
+    add(lab, "x", "x", "--fs xfs --accept-risk --node n1")
     hactl(n1, "volume stop x")
     crash(lab, n1, "x")
     assert "replaying the journal" in hactl(n1, "volume check x")

@@ -143,7 +143,8 @@ def test_a_volume_returns_to_a_snapshot_once_and_that_can_be_undone(node, client
 
 
 def test_each_kind_of_storage_has_snapshots_and_grows_with_them(lab, node, client):
-    for name, number, options in (("lvm", 51, "--fs xfs --mount-options prjquota"), ("md", 53, "")):
+    xfs = "--fs xfs --accept-risk --mount-options prjquota"
+    for name, number, options in (("lvm", 51, xfs), ("md", 53, "")):
         settings = f"{options} --address 10.77.1.{number}/24 {CLIENTS} --snapshots --format"
         hactl(node, f"volume add {name} {disks(lab, name)} --stack {name} {settings}")
         await_served(node, name)

@@ -26,6 +26,7 @@ from hactl.cli.options import (
     config_option,
     load_options,
     probe_option,
+    risk_option,
     say,
     serving_options,
     warn,
@@ -113,7 +114,7 @@ _UNSURVEYED = (
 @probe_option
 @click.option("--whole-luns", is_flag=True, help="Accept that everything else on the LUNs of DEVICE becomes unusable.")
 @click.option("--force", is_flag=True, help="Overwrite a label disk that is not empty. ALL DATA ON IT IS LOST.")
-@click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")
+@risk_option
 @click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume whose disks are permanently gone.")
 @plan_option
 @config_option
@@ -180,7 +181,7 @@ def volume_adopt(
     new = VolumeSettings(
         volume=name, cluster_name=cluster.cluster.name, fstype=found.fstype, lease_s=lease_s, grace_s=lease_s
     )
-    new = settings.with_settings(new, given)
+    new = settings.with_settings(new, replace(given, accept_risk=accept_risk))
     if adoption.data.neighbours and not whole_luns:
         what = f"a reservation covers a whole LUN, so no host could use {some(adoption.data.neighbours)} any more"
         fail(f"{what}. Move that data elsewhere, or add --whole-luns. Nothing was changed", Exit.REFUSED)

@@ -27,6 +27,7 @@ from hactl.cli.options import (
     timeout_option,
     warn,
     whole_seconds,
+    xfs_risk_option,
 )
 from hactl.cli.volume.create import SettingOptions, checked_address, servers_of
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
@@ -139,6 +140,7 @@ def volume_move(
 @probe_option
 @click.option("--drop-address", metavar="ADDRESS", help="Remove one of the volume's two floating IPs.")
 @click.option("--lease-s", type=whole_seconds(), help="NFS lease time in seconds.")
+@xfs_risk_option
 @plan_option
 @force_option
 @_timeout
@@ -148,6 +150,7 @@ def volume_set(
     name: str,
     drop_address: str | None,
     no_probe: bool,
+    accept_risk: bool,
     planning: bool,
     force: bool,
     timeout_s: float,
@@ -179,6 +182,7 @@ def volume_set(
         if not _changed(change) and drop_address is None:
             unchanged(f"volume {name} already has these settings")
     _check_choices(change, before, state)
+    change = replace(change, accept_risk=accept_risk or None)
     if change.address:
         if not stopped:
             check_second_address(name, before.address, change.address)
@@ -351,7 +355,8 @@ def _move_for_older_release(name: str, target: str, before: VolumeStatus, timeou
 
 
 def _changed(change: ChangeSettings) -> dict[str, object]:
-    return {key: value for key, value in asdict(change).items() if value is not None and key not in ("volume", "force")}
+    flags = ("volume", "force", "accept_risk")
+    return {key: value for key, value in asdict(change).items() if value is not None and key not in flags}
 
 
 def _listed(change: ChangeSettings) -> str:

@@ -25,6 +25,7 @@ from hactl.cli.options import (
     config_option,
     load_options,
     probe_option,
+    risk_option,
     say,
     serving_options,
     snapshot_space_option,
@@ -45,10 +46,6 @@ from hactl.volume.offline.disks import label_on, visible_disks
 
 SNAPSHOT_COST = (
     "They take 2 % of the space, and make synchronous writes slower, especially the first overwrite of a block."
-)
-XFS_WARNING = (
-    "on XFS, a crash can bring back old data at the edges of a just-punched hole or truncation. ext4, the default, "
-    "does not have this risk. See docs/manual/applications.md"
 )
 
 
@@ -89,7 +86,7 @@ class SettingOptions(TypedDict):
     type=click.Choice(list(FILE_SYSTEMS), case_sensitive=False),
     default="ext4",
     show_default=True,
-    help="File system. On xfs, a crash can bring back old data at the edges of a punched hole or truncation.",
+    help="File system. An exported xfs needs --accept-risk: a crash can undo the edges of a hole or truncation.",
 )
 @click.option("--snapshots", is_flag=True, help=f"Keep 24 hourly and 14 daily snapshots. {SNAPSHOT_COST}")
 @snapshot_space_option
@@ -99,7 +96,7 @@ class SettingOptions(TypedDict):
 @click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
 @click.option("--format", "formatting", is_flag=True, help="Confirm that the disks are to be formatted.")
 @click.option("--force", is_flag=True, help="Overwrite disks that are not empty. ALL DATA ON THEM IS LOST.")
-@click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")
+@risk_option
 @click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume whose disks are permanently gone.")
 @config_option
 @changing
@@ -153,14 +150,12 @@ def volume_add(
     new = VolumeSettings(
         volume=name, cluster_name=cluster.cluster.name, fstype=fstype, lease_s=lease_s, grace_s=lease_s
     )
-    new = replace(settings.with_settings(new, given), stack=stack or "")
+    new = replace(settings.with_settings(new, replace(given, accept_risk=True)), stack=stack or "")
     if snapshots:
         if snapshot_percent:
             fail("--snapshots uses the volume's free space, so --snapshot-space cannot be given", Exit.USAGE)
         refuse_older_nodes(SINCE["thin"], "--snapshots")
         new = replace(new, thin=True, snapshot_schedule=schedule.DEFAULT, protect_days=first_protect_days())
-    if fstype == "xfs":
-        warn(XFS_WARNING)
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
     require_stack(new, tuple(map(str, disks)))
@@ -181,6 +176,8 @@ def volume_add(
         devices = [seen[disk.wwid] for disk in checked if disk.wwid in seen]
     if len(devices) == len(disks):
         _end_if_created(new, devices)
+    if not accept_risk:  # Not earlier, because the command may be repeated for an existing volume.
+        settings.refuse_xfs_risk(new)
     refuse_known(name, reuse_name)
     servers = new.nodes or [disk.node for disk in own_disks if disk.device]
     new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe, servers=servers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypedDict, TypeVar, Unpack
+from typing import NotRequired, TypedDict, TypeVar, Unpack
 
 import click
 
@@ -16,7 +16,7 @@ from fs.rules.table import INSIDE, Export, ExportTable
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.options import VOLUME, config_option, json_option
+from hactl.cli.options import VOLUME, config_option, json_option, xfs_risk_option
 from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
 from hactl.cli.volume.stopped import NOT_SERVED
@@ -56,6 +56,7 @@ class ChangeOptions(TypedDict):
     planning: bool
     force: bool
     config: Path
+    accept_risk: NotRequired[bool]
 
 
 class ExportOptions(ChangeOptions):
@@ -100,6 +101,7 @@ def _describing(command: F) -> F:
             metavar="PLACE",
             help="Where clients find snapshots: inside (in .snapshots, the default), none, or a separate path.",
         ),
+        xfs_risk_option,
     )
     for parameter in reversed(parameters):
         command = parameter(command)
@@ -253,6 +255,7 @@ def _same_client(one: Access, other: Access) -> bool:
 @click.argument("file", type=click.Path(allow_dash=True))
 @click.option("--mount-point", metavar="PATH", help="Where the server that had FILE mounted the volume's file system.")
 @click.option("--replace", "replacing", is_flag=True, help="Remove the exports that FILE does not have.")
+@xfs_risk_option
 @changing
 def export_import(
     volume: str, file: str, mount_point: str | None, replacing: bool, **options: Unpack[ChangeOptions]
@@ -317,7 +320,8 @@ def _change_once(
     except ValueError as error:
         raise InvalidSetting(f"{error}. Nothing was changed") from error
     seen = exports_digest(before.clients, before.exports)
-    change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen)
+    accepted = options.get("accept_risk") or None
+    change = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=seen, accept_risk=accepted)
     is_same, same = exports_digest(clients, exports) == seen, f"the exports of volume {name} stay as they are"
     if planning and is_same:
         unchanged(same)

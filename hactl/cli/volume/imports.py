@@ -25,6 +25,7 @@ from hactl.cli.options import (
     confirm,
     load_options,
     probe_option,
+    risk_option,
     say,
     serving_options,
     whole_seconds,
@@ -77,7 +78,7 @@ def _data_luns(context: click.Context, option: click.Parameter, values: Sequence
 @click.option("--lease-s", type=whole_seconds(), help="NFS lease time in seconds.")
 @click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients.")
 @click.option("--stopped", is_flag=True, help="Do not start the volume, for example to check it first.")
-@click.option("--accept-risk", is_flag=True, help="Accept storage that failed `hactl preflight` or `hactl check`.")
+@risk_option
 @click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume that this cluster has served before.")
 @yes_option
 @plan_option
@@ -120,7 +121,7 @@ def volume_import(
     own_disks = local_mirror(disks, witness, None, network)
     if own_disks and cluster.me not in (servers := [disk.node for disk in own_disks if disk.device]):
         fail(f"run this command on {' or '.join(servers)}, because only they use the disks", Exit.USAGE)
-    typed = ChangeSettings(volume=name, lease_s=lease_s, **options)
+    typed = ChangeSettings(volume=name, lease_s=lease_s, accept_risk=accept_risk or None, **options)
     settings.checked_settings(replace(typed, lease_s=None, grace_s=None), cluster.numbers, lease_s=0, grace_s=0)
     claim = ClaimDisk(node="", volume=name, network=network, keep=True)
     if own_disks:

@@ -204,9 +204,9 @@ def test_a_host_prefix_becomes_that_of_the_nodes_and_an_address_in_use_is_refuse
     assert add("--address", "192.0.2.61/32").made[0].address == "192.0.2.61/24"
 
 
-def test_xfs_gets_a_warning_on_stderr_and_nothing_else_changes(add: Any) -> None:
-    ext4, xfs = add(), add("--fs", "xfs")
-    assert "old data" in xfs.stderr and "docs/manual/applications.md" in xfs.stderr
-    assert "warning" not in ext4.stderr
-    assert (xfs.exit_code, xfs.stdout) == (ext4.exit_code, ext4.stdout)
-    assert [new.fstype for new in xfs.made] == ["ext4", "xfs"]
+def test_an_exported_xfs_volume_needs_its_risk_accepted(add: Any) -> None:
+    refused = add("--fs", "xfs")
+    assert (refused.exit_code, refused.made) == (1, []) and "--accept-risk" in refused.output
+    xfs = add("--fs", "xfs", "--accept-risk")
+    assert xfs.made[0].risk == "", "the label's risk is that of the storage"
+    assert [new.fstype for new in xfs.made] == ["xfs"]

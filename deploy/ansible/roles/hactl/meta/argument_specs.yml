@@ -65,7 +65,9 @@ argument_specs:
             type: str
             required: true
           add_options:
-            description: Further arguments of `hactl volume add`, such as --fs=xfs. They apply only to a new volume.
+            description: >-
+              Further arguments of `hactl volume add`, such as --fs=xfs and --accept-risk. They apply only to a new
+              volume, except that --accept-risk also allows the first export of an XFS volume.
             type: list
             elements: str
           settings:

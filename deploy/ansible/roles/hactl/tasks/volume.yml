@@ -57,10 +57,12 @@
 
 - name: Apply the exports of volume {{ hactl_volume.name }}
   ansible.builtin.command:
-    argv: "{{ ['hactl', 'export', 'import', hactl_volume.name, '-', '--replace', '--json'] + hactl_plan }}"
+    argv: "{{ ['hactl', 'export', 'import', hactl_volume.name, '-', '--replace', '--json'] + hactl_risk + hactl_plan }}"
     stdin: "{{ hactl_volume.exports | join(hactl_newline) }}"
   vars:
     hactl_newline: "\n"
+    hactl_added: "{{ hactl_volume.add_options | default([]) }}"
+    hactl_risk: "{{ ['--accept-risk'] if '--accept-risk' in hactl_added and 'xfs' in hactl_added | join | lower else [] }}"
   register: hactl_import
   changed_when: hactl_import.rc == 0 and (hactl_import.stdout | from_json).get(hactl_verdict, true)
   check_mode: false
