@@ -296,7 +296,7 @@ def add_volume(lab: Lab, volume: LabVolume, nodes: Sequence[Host], log: LogFunct
     for cidr in volume.clients:
         argv += ["--clients", cidr]
     # nvmet and tgt forget reservations when they lose power: `volume add` refuses that, unless it is accepted.
-    argv += ["--accept-risk"] if lab.topology.transport == NVME or lab.topology.tgt else []
+    argv += ["--accept-risk"] if lab.topology.transport == NVME or lab.topology.tgt or volume.fs == "xfs" else []
     argv += ["--lease-s", str(volume.lease_s), "--grace-s", str(volume.grace_s), "--format"]
     once(nodes, volume.name, argv, log)
 
