@@ -17,6 +17,12 @@ pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 READ = "while :; do dd if=/mnt/v1/old of=/dev/null bs=64k iflag=direct status=none || exit; sleep 0.1; done"
 EVICT = "while sleep 0.2; do dd if=/srv/v1/export/old iflag=nocache count=0 status=none; done"
+LOCK_DIRECTORY = """import ctypes, mmap, os
+page = mmap.mmap(os.open("/dev/mapper/hwlab-hang", os.O_RDONLY), 4096, access=mmap.ACCESS_COPY)
+top = os.open("/srv/v1", os.O_RDONLY)
+ctypes.CDLL(None).getdents64(top, (ctypes.c_char * 4096).from_buffer(page), 4096)
+"""
+"""In an adopted file system, a hung request can hold the lock of the directory that the health check uses."""
 CHECKPOINTS = """import fcntl, os
 top = os.open("/srv/v1", os.O_RDONLY)
 while True:
@@ -56,6 +62,7 @@ def test_a_single_hung_writer_moves_the_volume_while_another_program_reads_from_
     client, old = lab.hosts["c1"], settle(lab)
     writer = WritingClient(client)
     inject("hang-files", old)
+    old.command.run(["systemd-run", "--quiet", "--collect", "python3", "-c", LOCK_DIRECTORY])
     client.sh("dd if=/dev/zero of=/mnt/v1/old bs=64k count=8 conv=fsync")
     client.sh("systemd-run --quiet --unit=reader sh -c '" + READ + "'")
     old.sh("systemd-run --quiet --collect --unit=evict sh -c '" + EVICT + "'")
@@ -76,7 +83,8 @@ def test_fast_commits_get_no_checkpoints_and_their_deadlock_moves_the_volume(lab
     client.sh("rm -f /mnt/v1/records; dd if=/dev/zero of=/mnt/v1/big bs=1M count=32 conv=fsync", timeout_s=120)
     writer = WritingClient(client)
     wait_until(lambda: int(old.sh("sed -n 's/ commits//p' /proc/fs/ext4/sd*/fc_info")) > 500, "fast commits", 90)
-    assert server(lab) is old and volume(lab)["replay_ms"] is None
+    wait_until(lambda: volume(lab)["replay_ms"] is None, "the checkpoints to be given up", 60)
+    assert server(lab) is old
 
     old.command.run(["systemd-run", "--quiet", "python3", "-c", CHECKPOINTS])
     await_report_and_move(lab, old)

@@ -14,11 +14,11 @@ from pathlib import Path
 from fs.kernel import _libc
 from fs.kernel._device import ioctl, kernel_name
 from fs.kernel._host_settings import HOST
-from fs.kernel._kernel_log import LOG
 from fs.kernel.host_settings import XFS_INTERVAL
 from fs.kernel.threads._periodic import JOBS
 from fs.mount import superblock
 from fs.mount.durability import _xfs_replay, journal
+from fs.mount.durability._kernel_log import LOG
 from fs.mount.durability.journal import Backlog, Commits
 
 JBD2 = Path("/proc/fs/jbd2")

@@ -6,7 +6,7 @@ import pytest
 
 from fs.health import _space
 from fs.health._space import SpaceWatch
-from fs.kernel._kernel_log import KernelLog
+from fs.mount.durability._kernel_log import KernelLog
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 
 from fs.address._tcp_path import TcpPath
 from fs.health import _space
-from fs.kernel._kernel_log import KernelLog
+from fs.mount.durability._kernel_log import KernelLog
 from hactl.cli.disks import local, paths
 from hactl.config.local_disks import LocalDisk
 from hactl.errors import CommandFailed, RequestRefused

@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from fs.kernel import _kernel_log
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
 from fs.kernel.threads._periodic import JOBS
-from fs.mount.durability import _journal, journal
+from fs.mount.durability import _journal, _kernel_log, journal
 from fs.mount.durability._journal import Ext4Journal, XfsLog
 from fs.mount.durability.journal import AGE_MAX_S, BACKLOG_MAX_BYTES, Backlog, Commits
 
