@@ -42,7 +42,7 @@ class Inspector:
         return not self._write.answered()
 
     def check(self, *, served: bool) -> ServiceCheck:
-        """For a volume that is not served here, only the host's network interfaces are checked."""
+        """For a volume that is not served here, only the host's network interfaces can have a fault."""
         namespace = self._address.namespace
         links, routed = namespace.links, self._address.network.routes.samples
         if not links:  # The volume was never prepared, and the reason is reported elsewhere.
@@ -50,7 +50,11 @@ class Inspector:
         faults = dict(_network.host_faults(namespace, links))
         if not served:
             self._nfs.close()
-            return ServiceCheck(faults=faults)
+            check = ServiceCheck(faults=faults)
+            if hang := self._server.governor.find_hang():  # A departure must not wait for it.
+                self._pending = pending_io(self._files.stack.members)
+                return replace(self._with_waits(check, hang), faults=faults)
+            return check
         if self._events is None:
             with namespace.visited():
                 self._events = namespace.watch(self._address.spec.interface.version)

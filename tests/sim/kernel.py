@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from fencing.errors import PortError
@@ -349,7 +350,7 @@ class SimVolumeService(FakeService):
         kernel, name = self._kernel, self._name
         faults = {} if kernel.connected else {ServiceFault.NETWORK: "the interface to the client network is down"}
         if not served:
-            return ServiceCheck(faults=faults)
+            return self._with_hang(ServiceCheck(faults=faults))
         mount = kernel.mounts.get(name)
         if name in kernel.without_link:
             faults[ServiceFault.LINK] = "the link is missing or down"
@@ -366,14 +367,21 @@ class SimVolumeService(FakeService):
         elif mount.frozen:
             faults[ServiceFault.FROZEN] = "the file system is frozen, and writes wait"
         waits = ServiceFault.NO_REPLY in faults
-        now = self._host.world.now
-        if mount is None or mount.hung_at is None or (hung_ms := now - mount.hung_at - LOOK_EVERY_S * 1000) < HUNG_MS:
-            return ServiceCheck(faults=faults, io_done=self.io_done() if waits else 0, no_free_thread=waits)
-        faults.setdefault(ServiceFault.NO_REPLY, "a request hangs in the kernel")
-        unexplained = not (mount.overloaded or mount.queued) and self._host.world.random.random() < 0.5
-        return ServiceCheck(
-            faults=faults, io_done=self.io_done(), no_free_thread=waits, hung_ms=round(hung_ms), unexplained=unexplained
-        )
+        check = ServiceCheck(faults=faults, io_done=self.io_done() if waits else 0, no_free_thread=waits)
+        if (check := self._with_hang(check)).hung_ms:
+            faults.setdefault(ServiceFault.NO_REPLY, "a request hangs in the kernel")
+        return check
+
+    def _with_hang(self, check: ServiceCheck) -> ServiceCheck:
+        world, mount = self._host.world, self._kernel.mounts.get(self._name)
+        if (
+            mount is None
+            or mount.hung_at is None
+            or (hung_ms := world.now - mount.hung_at - LOOK_EVERY_S * 1000) < HUNG_MS
+        ):
+            return check
+        unexplained = not (mount.overloaded or mount.queued) and world.random.random() < 0.5
+        return replace(check, io_done=self.io_done(), hung_ms=round(hung_ms), unexplained=unexplained)
 
     def since_refusal_s(self) -> float:
         return (self._host.world.now - self._path.no_space_at) / 1000

@@ -163,6 +163,14 @@ def test_a_hung_writer_is_reported_and_the_volume_moves_although_reads_continue(
     assert old.kernel.mounts["v1"].hung_at is not None
 
 
+def test_a_planned_move_completes_if_its_flush_meets_a_hang_while_reads_continue(cluster: Cluster) -> None:
+    old = server(cluster)
+    old.kernel.mounts["v1"].hung_at = cluster.world.now
+    cluster.command("move", volume="v1", node="")
+    run(cluster, 40_000)
+    assert server(cluster) is not old and clients_are_served(cluster)
+
+
 def test_a_frozen_file_system_does_not_hold_up_a_planned_move(cluster: Cluster) -> None:
     primary = server(cluster)
     primary.kernel.mounts["v1"].frozen = True

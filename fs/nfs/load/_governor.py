@@ -99,6 +99,8 @@ class Governor:
 
     def find_hang(self) -> Hang | None:
         """Belongs to the health check. While no request arrives, it reads only their counter, and that rarely."""
+        if self._plan is None:
+            return None
         if self._hangs.is_due(now_s := time.monotonic()):
             requests = counters.requests if (counters := self._counters()) else None
             threads = {} if self._hangs.is_idle(requests) else self._threads.busy()

@@ -74,8 +74,6 @@ class HealthMonitor:
     def follow_phase(self) -> None:
         """Must be called when the phase changes. It starts no check while clients reclaim, which would delay them."""
         phase = self.runtime.machine.phase
-        if phase is VolumePhase.STANDBY:
-            self.runtime.executor.hangs = False
         if phase not in SERVED:
             self.checked = False
         elif phase is VolumePhase.SERVING and not self.checked:
@@ -129,8 +127,7 @@ class HealthMonitor:
             runtime.feed(NetworkChanged(connected=health.connected, served_ms=health.served_ms))
         if health.verdict.repair:
             self._repair(health.verdict)
-        if served:
-            runtime.executor.hangs = health.hangs
+        runtime.executor.hangs = health.hangs
         own_fault = health.verdict.hand_over and health.connected
         runtime.handover_cause = health.verdict.text if own_fault else None
         silent_ms = self.links.link.reached_ms if ServiceFault.UNREACHABLE in health.faults else None

@@ -97,7 +97,7 @@ class Executor(BlockingCalls):
         self._sound_s, self._acquiring = self._now_s(), False
         self.departure = Departure(self._volume, self, gate)
         self.hangs = False
-        """A thread of nfsd hangs. A departure then skips the flush, which would wait for as long as others read."""
+        """A thread of nfsd hangs. A flush would then seem to make progress for as long as other clients read."""
 
     @property
     def clients(self) -> ClientCounts | None:
@@ -209,7 +209,7 @@ class Executor(BlockingCalls):
         active = self._activity.progress() if running in _STARTING_STEPS else 0
         if running in (VolumeStep.MOUNT, VolumeStep.SEAL, VolumeStep.UNMOUNT) and self._service is not None:
             return active + self._service.file_system.io_done()
-        if running is VolumeStep.SHUT:
+        if running is VolumeStep.SHUT and not self.hangs:
             waited_for = self._service.file_system.io_done() if self._long_calls and self._service is not None else 0
             return waited_for + round(min(self._now_s(), self._busy_until_s))
         return active

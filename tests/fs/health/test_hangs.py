@@ -49,7 +49,9 @@ def governor(spec, tmp_path, monkeypatch):
     (tmp_path / "thread-ids").write_text("41")
     monkeypatch.setattr(_threads, "PROC", tmp_path)
     monkeypatch.setattr(_governor, "time", Mock())
-    return Governor(Mock(spec_set=["spec", "run"], run=tmp_path), lambda: 0)
+    made = Governor(Mock(spec_set=["spec", "run"], run=tmp_path), lambda: 0)
+    made._plan = Mock()
+    return made
 
 
 def hang_at(governor, now_s):
