@@ -1,6 +1,6 @@
 """Finds an nfsd thread that hangs, and decides when the threads are worth reading (pure).
 
-A thread whose state is D, and whose count of context switches stands still, has not run since it was first seen so.
+A thread whose state is D, and whose count of context switches is unchanged, has not run since it was first seen so.
 Whether something explains that wait is decided in `hactl/volume/state_machine/verdict.py`.
 """
 

@@ -41,7 +41,7 @@ STALLED_MS = 20_000
 UNEXPLAINED_MS = 3000
 """Several checks, because one of them may fall between two requests of a busy disk."""
 EARLIER_WAIT_MS = 5000
-"""So much of a wait counts from before it was found. Any earlier part may have had an excuse."""
+"""A wait counts as at most this old when it is found. Any earlier part may have had an excuse."""
 FREE_REPAIRS = 3
 REPAIR_WINDOW_MS = 60_000
 REPAIR_PAUSE_MS, REPAIR_PAUSE_MAX_MS = 2000, 16_000
