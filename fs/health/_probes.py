@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import os
-import re
 import socket
 import struct
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
-from fs.kernel._libc import try_read_text
 from fs.kernel.threads._pool import POOL
 from fs.nfs.load.requests import NULL_REPLY_BYTES, null_call
 from fs.peers import NFS_PORT
@@ -23,8 +20,6 @@ _WAIT_S = 0.05
 _CALLS_PER_CONNECTION = 6
 """A new connection also tests the listener, but costs more than a request."""
 _LAST_DATA_RECEIVED = struct.Struct("=52xI")  # tcpi_last_data_recv, in ms ago
-_DIRECTORY_LOCK = re.compile(r"rmdir|dirop|rwsem_down_write")
-"""Where rmdir(2) waits for the lock of the directory. It has write access by then."""
 
 
 def _timeval(seconds: float) -> bytes:
@@ -104,25 +99,20 @@ class NfsProbe:
 class WriteProbe:
     """Finds out whether a file system is frozen, without writing to it.
 
-    Linux has no call that reports this. rmdir(2) waits for write access to the mount before it looks the name up
-    (`mnt_want_write` in fs/namei.c), so removing a name that does not exist blocks exactly as a client's write does."""
+    Linux has no call that reports this. setxattr(2) waits for write access to the mount, as a client's write does. It
+    then refuses a malformed capability before it locks the inode (`vfs_setxattr` in fs/xattr.c). That matters in an
+    adopted file system, where a request that hangs may hold the lock of this directory."""
 
     def __init__(self, mount_point: Path) -> None:
-        self._missing = mount_point / ".hactl-write-probe"
+        self._mount_point = mount_point
         self._request: Future[None] | None = None
-        self._thread_id = 0
 
     def answered(self) -> bool:
-        """Starts a request unless one is waiting, and returns whether it has got write access.
-
-        In an adopted file system, clients use the same directory, and a request that hangs may hold its lock."""
+        """Starts a request unless one is waiting, and returns whether it has ended."""
         if self._request is None or self._request.done():
             self._request = POOL.submit(self._ask)
-        if wait([self._request], _WAIT_S).done:
-            return True
-        return bool(_DIRECTORY_LOCK.search(try_read_text(f"/proc/self/task/{self._thread_id}/wchan")))
+        return bool(wait([self._request], _WAIT_S).done)
 
     def _ask(self) -> None:
-        self._thread_id = threading.get_native_id()
         with suppress(OSError):
-            os.rmdir(self._missing)
+            os.setxattr(self._mount_point, "security.capability", b"invalid")
