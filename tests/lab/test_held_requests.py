@@ -17,6 +17,8 @@ pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 DEVICE = "$(findmnt -no SOURCE /srv/v1)"
 RECORDER = "$(grep -lx hactl-recorder /proc/[0-9]*/comm | cut -d/ -f3)"
+GROUP = "/sys/fs/cgroup/held"
+"""hactld would continue a recorder that a signal has stopped."""
 
 
 @pytest.fixture(scope="module")
@@ -60,10 +62,10 @@ def test_a_held_writer_moves_nothing(lab, hold, release, text):
 def test_an_upcall_moves_nothing(lab):
     primary, client = server(lab), lab.hosts["c1"]
     source = client.sh("findmnt -no SOURCE /mnt/v1 && umount /mnt/v1").strip()
-    primary.sh(f"kill -STOP {RECORDER}")
+    primary.sh(f"mkdir {GROUP} && echo {RECORDER} >{GROUP}/cgroup.procs && echo 1 >{GROUP}/cgroup.freeze")
     try:
         mounting = client.command.start(["mount", "-t", "nfs4", "-o", "vers=4.2,hard", source, "/mnt/v1"])
         assert_only_reported(lab, "waits for the recorder")
     finally:
-        primary.sh(f"kill -CONT {RECORDER}")
+        primary.sh(f"echo 0 >{GROUP}/cgroup.freeze")
     assert mounting.wait(120) == 0

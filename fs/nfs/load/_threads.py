@@ -18,8 +18,8 @@ from fs.nfs.load.hangs import BusyThread
 
 PROC = Path("/proc")
 _SWITCHES = re.compile(r"ctxt_switches:\s+(\d+)")
-_UPCALL = re.compile(r"cld_|gssp_|rpc_wait_bit")
-"""Where a thread waits for the recorder (`cld_pipe_upcall`), or for an RPC to gssproxy or a status monitor."""
+_UPCALL = re.compile(r"cld_pipe|nfsd4_cld_|gssp_|rpc_wait_bit")
+"""In the kernel stack of a thread that waits for the recorder, or for an RPC to gssproxy or a status monitor."""
 _starting = threading.Lock()
 """Keeps the IDs of two volumes apart. It delays nothing, since the kernel changes one server at a time anyway."""
 
@@ -93,7 +93,7 @@ def _between(before: int, after: int) -> set[int]:
 
 def _busy(pid: int, state: str) -> BusyThread:
     switches = sum(map(int, _SWITCHES.findall(_libc.try_read_text(f"{PROC}/{pid}/status"))))
-    upcall = state == "D" and bool(_UPCALL.search(_libc.try_read_text(f"{PROC}/{pid}/wchan")))
+    upcall = state == "D" and bool(_UPCALL.search(_libc.try_read_text(f"{PROC}/{pid}/stack")))
     return BusyThread(blocked=state == "D", switches=switches, upcall=upcall)
 
 

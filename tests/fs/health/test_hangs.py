@@ -59,9 +59,9 @@ def hang_at(governor, now_s):
     return governor.find_hang()
 
 
-@pytest.mark.parametrize(("wchan", "upcall"), [("jbd2_log_wait_commit", False), ("cld_pipe_upcall", True)])
-def test_a_thread_that_waits_for_the_recorder_is_in_an_upcall(governor, tmp_path, wchan, upcall):
-    (tmp_path / "41/wchan").write_text(wchan)
+@pytest.mark.parametrize(("frame", "upcall"), [("jbd2_log_wait_commit", False), ("cld_pipe_upcall", True)])
+def test_a_thread_that_waits_for_the_recorder_is_in_an_upcall(governor, tmp_path, frame, upcall):
+    (tmp_path / "41/stack").write_text(frame)
     assert [hang_at(governor, now_s) for now_s in (100, 106)] == [None, Hang(waited_s=6, upcall=upcall)]
 
 
