@@ -208,7 +208,8 @@ class VolumeService:
         self._prepared_until_s = 0.0
         self.nfs.governor.stop()
         if self.address.left_s() is not None and self.nfs.nfsd_runs():
-            self.nfs.requests.finish(within_s, self.address.refuse_requests, withholding=self.address.withholds)
+            refuse, hangs = self.address.refuse_requests, self.nfs.governor.hangs
+            self.nfs.requests.finish(within_s, refuse, withholding=self.address.withholds, hangs=hangs)
 
     def remove_address(self) -> None:
         self._prepared_until_s, self._first_gate = 0.0, None

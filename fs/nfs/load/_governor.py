@@ -97,6 +97,10 @@ class Governor:
     def stuck(self) -> bool:
         return (plan := self._plan) is not None and plan.stuck
 
+    @property
+    def hangs(self) -> bool:
+        return self._hangs.hang is not None
+
     def find_hang(self) -> Hang | None:
         """Belongs to the health check. While no request arrives, it reads only their counter, and that rarely."""
         if self._plan is None:
@@ -111,9 +115,9 @@ class Governor:
         """Returns when no thread is known to hang, which may be never. It must precede a stop of nfsd.
 
         The kernel would wait for that thread too, but with a mutex that all NFS servers of the host need."""
-        while self._hangs.hang is not None:
+        while self.hangs:
             self._hangs = self._hangs.after(self._threads.busy(), None, time.monotonic())
-            if self._hangs.hang is not None:
+            if self.hangs:
                 time.sleep(_HUNG_POLL_S)
 
     def load(self) -> NfsLoad | None:
@@ -183,7 +187,7 @@ class Governor:
             threads=threads,
             busy=blocked + running + unknown,
             blocked=blocked + unknown,
-            hangs=self._hangs.hang is not None,
+            hangs=self.hangs,
             progress=self._io_done() + (sum(counters.data_bytes.values()) if counters else 0),
             ceiling=pool.ceiling(total, available, self._server.block_bytes()),
         )

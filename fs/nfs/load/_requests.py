@@ -52,14 +52,19 @@ class Requests:
             )
         return True
 
-    def finish(self, within_s: float, refuse: Callable[[], None], *, withholding: bool = False) -> None:
+    def finish(
+        self, within_s: float, refuse: Callable[[], None], *, withholding: bool = False, hangs: bool = False
+    ) -> None:
         """Accepts no more requests, and returns when all replies have left. FsError if that fails or takes too long: an
-        operation may wait for its disk for ever."""
+        operation may wait for its disk for ever. If a thread `hangs`, none is stopped (`Governor.outwait_hang`)."""
         deadline = time.monotonic() + within_s
         try:
             refuse()
             with self._connect(deadline) as last, contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
                 _wait(deadline, "requests are waiting for an nfsd thread", lambda: not self._queues(diag).unread)
+                if hangs:
+                    time.sleep(_left_s(deadline) / 2)  # The other threads answer their requests meanwhile.
+                    raise TimeoutError("a request hangs in the kernel")
                 self._leave_one_thread(deadline)
                 self._call(last, deadline)
                 _wait(

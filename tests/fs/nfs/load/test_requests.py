@@ -16,6 +16,7 @@ import pytest
 from fs.address import _filters
 from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
+from fs.errors import FsError
 from fs.kernel import _libc, _netlink
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import GateMessages, VolumeSpec
@@ -194,3 +195,15 @@ def test_queues_tell_what_is_unread_and_what_never_left(family: int, monkeypatch
             while True:
                 server.send(b"y" * 65536)
         assert mine._queues(diag).unsent > 0
+
+
+def test_no_thread_is_stopped_beside_one_that_hangs(monkeypatch):
+    """The kernel would wait for it with the mutex of all the host's NFS servers."""
+    stopped, spec = [], SimpleNamespace(name="v1", interface=SimpleNamespace(version=4))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        monkeypatch.setattr(_requests, "NFS_PORT", listener.getsockname()[1])
+        monkeypatch.setattr(_requests, "_left_s", lambda deadline: 0.5)
+        mine = Requests(spec, SimpleNamespace(family=socket.AF_INET, set_threads=stopped.append))
+        with pytest.raises(FsError, match="hangs in the kernel"):
+            mine.finish(60, lambda: None, hangs=True)
+    assert not stopped
