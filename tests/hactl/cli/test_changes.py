@@ -86,7 +86,7 @@ def test_init_can_be_repeated_but_replaces_no_other_cluster(tmp_path):
 
 
 def test_init_stores_a_witness_as_the_kernel_writes_it(tmp_path):
-    run(*INIT, "--witness", "360014055FA1C0DE0F01A2B3C4D5E6F70", "--dir", str(tmp_path))
+    run(*INIT, "--timing=physical", "--witness", "360014055FA1C0DE0F01A2B3C4D5E6F70", "--dir", str(tmp_path))
     shown = run("config", "show", "--config", str(tmp_path / "hactl.toml")).stdout
     assert 'wwids = ["naa.60014055fa1c0de0f01a2b3c4d5e6f70"]' in shown and "overdue_ms = 800  # default" in shown
     assert run("config", "check", str(tmp_path / "hactl.toml")).exit_code == 0

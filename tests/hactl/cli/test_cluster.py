@@ -41,7 +41,7 @@ def test_fencing_by_a_level_waits_until_it_is_confirmed(daemon: dict[str, Any], 
 
 
 def test_timing_is_printed_from_the_configuration_alone(tmp_path: Path) -> None:
-    assert run(*INIT, "--dir", str(tmp_path)).exit_code == 0
+    assert run(*INIT, "--timing=physical", "--dir", str(tmp_path)).exit_code == 0
     config = tmp_path / "hactl.toml"
     rows = json.loads(run("timing", "--config", str(config), "--json").output)
     assert {"detect", "revocation confirmed", "volume withdrawn from a node that hangs"} <= {
