@@ -6,7 +6,7 @@ import pytest
 
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import serve, wait_until
-from hwlab.image.package import ensure_previous
+from hwlab.image.package import RELEASES, ensure_commit, ensure_previous
 from tests.lab.labs import assert_valid, fresh_lab, server
 from tests.lab.stock_hosts import assert_clean_status
 from tests.lab.test_local_disks import assert_legs_equal
@@ -24,7 +24,9 @@ sync
 RESTIC = "set -a; . /etc/hactl/backup/v1; restic"
 
 
-def test_the_upgrade_is_valid_and_leaves_equal_legs():
+@pytest.mark.parametrize("release", [ensure_previous, ensure_commit("59c6521f")], ids=["0.4.0", "0.5.0"])
+def test_the_upgrade_is_valid_and_leaves_equal_legs(release, monkeypatch):
+    monkeypatch.setitem(RELEASES, "previous", release)
     with fresh_lab("localupgrade", "local") as lab:
         assert_valid(lab, "local-rolling-upgrade")
         assert_legs_equal(lab)
