@@ -247,7 +247,7 @@ class NfsServer:
         except OSError:  # The kernel lacks `tcp_diag`, which `Requests.rehearse` has reported.
             return []
 
-    def unreached(self, earlier: Collection[str]) -> set[str]:
+    def unreached(self, earlier: Collection[str] | None) -> set[str]:
         return requests.unreached(self._connections(), earlier)
 
     def grace_status(self) -> GraceStatus:

@@ -58,6 +58,8 @@ class ClientConnection:
     """Only the reply to a lease renewal is waiting to be sent."""
     retransmits: bool = False
     """TCP has sent a reply again, and it is still not acknowledged."""
+    overdue: bool = False
+    """A reply is not acknowledged, and nothing has arrived for longer than a delayed acknowledgement takes."""
 
 
 def stalled(connections: Iterable[ClientConnection]) -> dict[str, float]:
@@ -71,12 +73,17 @@ def stalled(connections: Iterable[ClientConnection]) -> dict[str, float]:
     return {host: each.silent_s for host, each in found.items() if each.retransmits}
 
 
-def unreached(connections: Collection[ClientConnection], earlier: Collection[str]) -> set[str]:
+def unreached(connections: Collection[ClientConnection], earlier: Collection[str] | None) -> set[str]:
     """Returns the hosts for which a planned move waits, so that they get their replies from this server.
 
-    A host of the `earlier` result that has no connection is about to make a new one, and to repeat its requests."""
+    A host of the `earlier` result that has no connection is about to make a new one, and to repeat its requests. TCP
+    needs 0.4 s to retransmit, so overdue replies count too. A slow disk causes those all the time, so they add hosts
+    only at the first look, when `earlier` is None."""
     waiting = {host for host, silent_s in stalled(connections).items() if silent_s < UNREACHED_S}
-    return waiting | (set(earlier) - {each.host for each in connections})
+    overdue = {each.host for each in connections if each.overdue and not each.retransmits}
+    if earlier is None:
+        return waiting | overdue
+    return waiting | overdue.intersection(earlier) | (set(earlier) - {each.host for each in connections})
 
 
 UNREACHED_S = 20.0
@@ -88,7 +95,9 @@ _RETRANSMITS_AT = _HEADER_BYTES + 3
 _PEER_AT = _HEADER_BYTES + 24
 _QUEUES_AT = _HEADER_BYTES + 56
 _TCP_INFO = _AF_INET = 2
-_SILENT_AT, _UNSENT_AT = 52, 144  # tcpi_last_data_recv, tcpi_notsent_bytes
+_IN_FLIGHT_AT, _SILENT_AT, _LAST_ACK_AT = 24, 52, 56  # tcpi_unacked, tcpi_last_data_recv, tcpi_last_ack_recv
+_UNSENT_AT = 144  # tcpi_notsent_bytes
+_DELAYED_ACK_MS = 50
 
 
 def queues(messages: Iterable[bytes], *, withholding: bool) -> Queues:
@@ -112,6 +121,7 @@ def connection(message: bytes) -> ClientConnection:
         silent_s=_tcp_info(message, _SILENT_AT) / 1000,
         withheld=_tcp_info(message, _UNSENT_AT) == RENEWAL_REPLY_BYTES,
         retransmits=bool(message[_RETRANSMITS_AT]),
+        overdue=_tcp_info(message, _IN_FLIGHT_AT) > 0 and _tcp_info(message, _LAST_ACK_AT) >= _DELAYED_ACK_MS,
     )
 
 

@@ -44,13 +44,13 @@ class OldSegments:
                 if (key := key_of(source[0])) in self._awaited:
                     self._echoes.see(key, packet[4 * (packet[0] & 0xF) :] if self._ip_version == 4 else packet)
 
-    def heard_ms(self, key: int) -> int | None:
+    def heard_ms(self, key: int, recorded_ms: int | None) -> int | None:
         """Must be called when the host has connected. See `Echoes.heard_ms`."""
         if key in self._awaited:
             self._receive()
             self._awaited.remove(key)
             self._follow_awaited()
-        return self._echoes.heard_ms(key, time.monotonic() - self._began_s)
+        return self._echoes.heard_ms(key, time.monotonic() - self._began_s, recorded_ms)
 
     def close(self) -> None:
         self._socket.close()

@@ -93,9 +93,10 @@ class Relay:
         if not self._room.acquire(blocking=False):
             client.close()
             raise OSError(errno.EMFILE, "too many connections")
-        heard_ms = self._segments.heard_ms(key_of(address)) if self._segments else None
-        with self._lock:
-            self._hosts.connected(key_of(address), heard_ms)
+        if self._segments:
+            with self._lock:
+                key = key_of(address)
+                self._hosts.connected(key, self._segments.heard_ms(key, self._hosts.heard_ms(key)))
         threading.Thread(target=self._relay, args=(client, address, port), daemon=True).start()
 
     def _give_up(self, error: Exception) -> None:
@@ -142,9 +143,10 @@ class Relay:
     def may_repeat(self, sender: object, key: int, removal: Removal, files: ExportedFiles) -> bool:
         with self._lock:
             others = [request for source, request in self._doubtful if source is not sender]
-            heard_ns = self._hosts.heard_ns(key)
+            heard_ms = self._hosts.heard_ms(key)
+        doubt = repeats.Doubt(self._started_ns, None if heard_ms is None else heard_ms * 10**6)
         try:
-            return repeats.may_repeat(removal, repeats.Doubt(self._started_ns, heard_ns), others, files)
+            return repeats.may_repeat(removal, doubt, others, files)
         except OSError:  # nfsd will report that the directory is gone or unreadable.
             return True
 

@@ -46,11 +46,12 @@ class Echoes:
                 ahead_ms = (int.from_bytes(options[8:]) + self._clock_ms - self._now_ms + 2**31) % 2**32 - 2**31
                 self._heard_ms[key] = max(self._now_ms + ahead_ms + _ROUNDING_MS, before_ms or 0)
 
-    def heard_ms(self, key: int, late_s: float) -> int | None:
+    def heard_ms(self, key: int, late_s: float, recorded_ms: int | None = None) -> int | None:
         """Returns that time by the previous server's wall clock, for a host that has connected after `late_s`.
 
-        A late host that shows no old connection was cut off. The other hosts then show when the server has ended."""
-        if key in self._heard_ms:
-            return self._heard_ms[key]
+        That server may have recorded a time for a stalled host, but the host may have recovered since. A late host
+        without either was cut off just before the end, and the other hosts show when that was."""
+        if key in self._heard_ms or recorded_ms is not None:
+            return self._heard_ms.get(key) or recorded_ms
         others = list(filter(None, self._heard_ms.values()))
         return max(others) - _UNRECORDED_MS if others and late_s > _GIVEN_UP_S else None

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ipaddress
 import json
-import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -69,7 +68,7 @@ def program(ip_version: int, keys: Iterable[int], result: int) -> list[tuple[int
 @dataclass(slots=True)
 class _Host:
     clients_left: int = 0
-    heard_s: float | None = None
+    heard_ms: int | None = None
     """When it last heard from the previous server, if that is known."""
     has_connected: bool = False
     has_shown: bool = False
@@ -91,7 +90,8 @@ class RelayedHosts:
             if (stalled_s is not None or any(name not in dormant for name in names)) and len(self._hosts) < HOSTS_MAX:
                 host = self._hosts.setdefault(key_of(address), _Host())
                 host.clients_left += len(names)
-                host.heard_s, host.has_shown = stalled_s, stalled_s is not None
+                host.heard_ms = None if stalled_s is None else int(stalled_s * 1000)
+                host.has_shown = stalled_s is not None
 
     def __contains__(self, key: int) -> bool:
         return key in self._hosts
@@ -103,15 +103,12 @@ class RelayedHosts:
         return len(self._hosts)
 
     def connected(self, key: int, heard_ms: int | None) -> None:
-        """`heard_ms` is what `echoes.py` has found. It counts at the first connection, and the earlier time wins."""
+        """`heard_ms` is what `echoes.py` has found. It counts only at the first connection."""
         if (host := self._hosts.get(key)) and not host.has_connected:
-            host.has_connected = True
-            if heard_ms is not None:
-                host.heard_s = min(heard_ms / 1000, host.heard_s or math.inf)
+            host.has_connected, host.heard_ms = True, heard_ms
 
-    def heard_ns(self, key: int) -> int | None:
-        host = self._hosts.get(key)
-        return None if host is None or host.heard_s is None else int(host.heard_s * 10**9)
+    def heard_ms(self, key: int) -> int | None:
+        return host.heard_ms if (host := self._hosts.get(key)) else None
 
     @property
     def all_shown(self) -> bool:

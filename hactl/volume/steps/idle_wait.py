@@ -57,12 +57,14 @@ class IdleWait:
 
     async def _await_replies(self) -> None:
         now_s = self.timeline.clock.monotonic_s
-        start_s, hosts, awaited = now_s(), set[str](), set[str]()
+        start_s, awaited = now_s(), set[str]()
+        hosts: set[str] | None = None
         while self.wanted and self.gate.admits(self.volume) and now_s() < start_s + UNREACHED_S:
             if not (hosts := await self.on_service(partial(_unreached, hosts))):
                 break
-            awaited, self.awaited = awaited | hosts, tuple(sorted(hosts)[:AWAITED_NAMED])
-            await self._rest()
+            if now_s() >= start_s + LOOK_S:  # A shorter wait is usually that for a delayed acknowledgement.
+                awaited, self.awaited = awaited | hosts, tuple(sorted(hosts)[:AWAITED_NAMED])
+            await (self._rest() if awaited else asyncio.sleep(LOOK_S))
         if awaited:
             late = f"; NOT IN TIME: {', '.join(self.awaited)}" if hosts else ""
             self.timeline.add("replies", start_s, f"clients that were cut off: {len(awaited)}{late}")
@@ -89,5 +91,5 @@ class IdleWait:
             await self._rest()
 
 
-def _unreached(earlier: set[str], service: VolumeService) -> set[str]:
+def _unreached(earlier: set[str] | None, service: VolumeService) -> set[str]:
     return service.nfs.unreached(earlier)

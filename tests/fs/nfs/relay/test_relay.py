@@ -10,6 +10,7 @@ import struct
 import subprocess
 import time
 from concurrent.futures import ProcessPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -151,7 +152,7 @@ def test_a_dormant_client_is_relayed_only_if_its_replies_were_stalled():
     known = returning("10.0.0.1", "10.0.0.2", "10.0.0.3", stalled={"10.0.0.2": 5.0})
     hosts = RelayedHosts(Returning.decode(known.encode()), dormant=list(known.clients)[:2])
     assert [key_of(f"10.0.0.{number}") in hosts for number in (1, 2, 3)] == [False, True, True]
-    assert hosts.heard_ns(key_of("10.0.0.2")) == 5 * 10**9
+    assert hosts.heard_ms(key_of("10.0.0.2")) == 5000
 
 
 def test_a_host_is_released_when_all_its_clients_are_done_or_none_reclaims_any_more():
@@ -175,6 +176,7 @@ def test_a_host_shows_when_it_last_heard_from_the_previous_server():
     echoes.see(2, segment())
     assert (echoes.heard_ms(1, 0), echoes.heard_ms(2, 20)) == (now_ms + 5002, None)
     assert (echoes.heard_ms(3, 1), echoes.heard_ms(3, 20)) == (None, now_ms + 2002)
+    assert [echoes.heard_ms(key, 20, 7) for key in (1, 2, 3)] == [now_ms + 5002, 7, 7]
 
 
 def connection(host, silent_s, retransmits=False):
@@ -186,6 +188,12 @@ def test_a_move_waits_for_a_cut_off_host_until_it_has_connected_again():
     assert stalled([cut, dead, idle, connection("a", 2.5)]) == {"a": 3, "b": 60}
     assert unreached([cut, dead, idle], ()) == unreached([idle], {"a"}) == {"a"}
     assert not unreached([cut, connection("a", 0.1)], {"a"})
+
+
+def test_an_overdue_reply_delays_a_move_only_if_it_has_been_so_from_the_start():
+    late = [replace(connection(host, 0.1), overdue=True) for host in "ab"]
+    assert (unreached(late, None), unreached(late, {"a"})) == ({"a", "b"}, {"a"})
+    assert not unreached([replace(connection("dead", 60, True), overdue=True)], None)
 
 
 def test_the_record_has_the_stalled_hosts_and_is_written_when_they_change():
