@@ -9,6 +9,7 @@ it, after `namespace.enter()`.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -32,6 +33,8 @@ __all__ = ["SpaceWatch", "VolumeService"]
 
 _PREPARED_S = 3.0
 """A backup node prepares more often than that, so its failover need not."""
+_FIRST_RECORD_S = 0.1
+"""The record has the previous server's clock until it is written again. That must not delay the first reclaims."""
 
 
 class VolumeService:
@@ -54,6 +57,7 @@ class VolumeService:
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)
         self.space = SpaceWatch((*self.file_system.stack.members, *spec.room.partitions))
         self._prepared_until_s = 0.0
+        self._record_at_s = math.inf
         self._first_gate: tuple[GateMessages, float] | None = None
         """The gate that was prepared for a new nfsd, and until when it may be used."""
 
@@ -137,10 +141,14 @@ class VolumeService:
         """Must be called whenever the floating IP was added."""
         self.address.wake_clients(self.nfs.clients.previous, self.nfs.dormant)
         self.nfs.nfs3.opened()
+        self._record_at_s = time.monotonic() + _FIRST_RECORD_S
 
     def call_clients(self, awaited: Collection[bytes]) -> None:
         """Must be called regularly, and only while the gate is open. The grace period waits for the `awaited` ones."""
         self.address.call_again(self.nfs.clients.previous, self.nfs.dormant, awaited)
+        if time.monotonic() >= self._record_at_s:
+            with suppress(OSError):  # The periodic record reports that.
+                self.save_peers()
 
     def after_grace(self) -> None:
         """Does no disk I/O."""
@@ -148,6 +156,7 @@ class VolumeService:
 
     def save_peers(self) -> GraceStatus:
         """Records the clients for the next server. Without the floating IP, their connections would seem gone."""
+        self._record_at_s = math.inf
         self.file_system.count_io()  # A tuning tool may have switched the statistics off.
         in_grace, counted = self.nfs.count_clients()
         if (left_s := self.address.left_s()) is not None and self.file_system.mounted() is Mounted.OURS:

@@ -230,14 +230,12 @@ class NfsServer:
         known = {one.name: NfsClient(one.address, one.opens, one.locks) for one in counted if one.confirmed}
         found = requests.stalled(self._connections()) if known else {}
         stalled = {host: time.time() - silent_s for host, silent_s in found.items() if silent_s >= _STALLED_S}
-        clock_ms = self.nfsd.clock_ms() if known else None
         if earlier is not None:
-            if earlier.clients.keys() - known.keys():  # Their old connections have the timestamps of another server.
-                clock_ms = None
             returned = {client.address for client in known.values()}
             stalled |= {host: heard_s for host, heard_s in earlier.stalled.items() if host not in returned}
             known |= earlier.clients
             self.clients.previous = self.clients.previous or earlier.clients  # hactld was restarted.
+        clock_ms = self.nfsd.clock_ms() if known else None
         self._seen = Seen(clients=known, names=self.names.answers(), stalled=stalled, clock_ms=clock_ms)
         return self._seen
 

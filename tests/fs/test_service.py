@@ -42,6 +42,19 @@ def test_after_a_lapse_of_the_address_the_present_clients_are_woken(served, monk
     assert set(woken) == {frozenset({LAST})}
 
 
+def test_a_new_server_replaces_the_previous_clock_on_the_record_without_waiting_for_the_sweep(served, monkeypatch):
+    """With the wrong clock, a crash would make old files look new to the relay, or new ones old."""
+    served.address.peer_file.save(Seen(frozenset(), {b"awaited": NfsClient("10.77.1.22", 1, 1)}, clock_ms=1000))
+    monkeypatch.setattr(served.address, "_background", Mock())
+    monkeypatch.setattr(served.nfs, "count_clients", lambda: (True, ()))
+    monkeypatch.setattr(served.nfs, "status", lambda *_: served.nfs.clients.status(False, ()))
+    monkeypatch.setattr(served.nfs.nfsd, "clock_ms", lambda: 2000)
+    monkeypatch.setattr("fs._service._FIRST_RECORD_S", 0)
+    served.wake_clients()
+    served.call_clients(())
+    assert served.address.peer_file.load().clock_ms == 2000
+
+
 @pytest.mark.parametrize("in_grace", [True, False])
 def test_the_clients_of_the_previous_server_stay_on_record_until_the_grace_period_ends(served, monkeypatch, in_grace):
     earlier = {b"awaited": NfsClient("10.77.1.22", 1, 1)}

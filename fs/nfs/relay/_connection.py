@@ -18,7 +18,7 @@ from typing import Protocol
 from fs.kernel._mode_loans import lent
 from fs.nfs.relay import calls
 from fs.nfs.relay._files import ExportedFiles
-from fs.nfs.relay.calls import ExclusiveCreation, Reclaim, Removal, Request
+from fs.nfs.relay.calls import NameChange, Reclaim, Removal, Request
 from fs.nfs.relay.hosts import OTHERS_S, QUIET_S
 
 RESET_AT_CLOSE = struct.pack("ii", 1, 0)
@@ -35,7 +35,7 @@ class Shared(Protocol):
 
     def relays(self, key: int) -> bool: ...
     def note_request(self, key: int, request: Request | None) -> None: ...
-    def note_doubtful(self, sender: object, request: Removal | ExclusiveCreation) -> None: ...
+    def note_doubtful(self, sender: object, request: NameChange) -> None: ...
     def may_repeat(self, sender: object, key: int, removal: Removal, files: ExportedFiles) -> bool: ...
 
     def note_answered(self, key: int) -> bool:
@@ -139,7 +139,7 @@ class RelayedConnection:
         if not calls.is_bad_session(reply):
             self._reply(reply)
             return
-        if isinstance(request, Removal | ExclusiveCreation):
+        if isinstance(request, NameChange):
             self._shared.note_doubtful(self, request)
         if not isinstance(request, Removal):
             self._reply(reply, request)

@@ -52,4 +52,4 @@ class ExportedFiles:
             except FileNotFoundError:
                 return None
             times = file.st_ctime_ns, file.st_mtime_ns, file.st_atime_ns
-            return EntryTimes(file.st_ino, *times, os.fstat(directory).st_ctime_ns)
+            return EntryTimes(file.st_ino, *times, os.fstat(directory).st_ctime_ns, file.st_uid)

@@ -21,7 +21,7 @@ from fs.nfs.relay import repeats
 from fs.nfs.relay._connection import RESET_AT_CLOSE, RelayedConnection
 from fs.nfs.relay._echoes import OldSegments
 from fs.nfs.relay._files import ExportedFiles
-from fs.nfs.relay.calls import ExclusiveCreation, Reclaim, ReclaimComplete, Removal, Request
+from fs.nfs.relay.calls import NameChange, Reclaim, ReclaimComplete, Removal, Request
 from fs.nfs.relay.hosts import HOSTS_MAX, RETURNING, RelayedHosts, Returning, key_of, program
 from fs.peers import NFS_PORT
 
@@ -44,7 +44,7 @@ class Relay:
         self._ip_version, clock_ms = returning.ip_version, returning.clock_ms
         self._started_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)
         self._lock = threading.Lock()
-        self._doubtful: list[tuple[object, Removal | ExclusiveCreation]] = []
+        self._doubtful: list[tuple[object, NameChange]] = []
         self._room = threading.Semaphore(_CONNECTIONS_MAX)
         self._is_open = True
         with socket.socket(socket.AF_INET if returning.ip_version == 4 else socket.AF_INET6) as listener:
@@ -131,7 +131,7 @@ class Relay:
                 if not self._hosts:
                     self._close()
 
-    def note_doubtful(self, sender: object, request: Removal | ExclusiveCreation) -> None:
+    def note_doubtful(self, sender: object, request: NameChange) -> None:
         with self._lock:
             self._doubtful.append((sender, request))
 

@@ -16,6 +16,7 @@ _ACCESS, _CREATE, _GETATTR, _GETFH, _LINK, _OPEN, _PUTFH, _REMOVE, _RENAME = 3, 
 _SAVEFH, _SEQUENCE, _RECLAIM_COMPLETE = 32, 53, 58
 _NOENT, _BADSESSION = 2, 10052
 _RESTART_RECLAIM_NEEDED = 0x100
+_DEVICES, _SYMLINK = (3, 4), 5
 _CLAIM_NULL, _CLAIM_PREVIOUS = 0, 1
 _EXCLUSIVE, _EXCLUSIVE_WITH_ATTRIBUTES = 2, 3
 _SHARE_READ, _SHARE_WRITE = 1, 2
@@ -36,6 +37,7 @@ class Removal(NamedTuple):
     entry: Entry
     target: Entry | None
     refusal: bytes
+    uid: int | None
 
 
 class ExclusiveCreation(NamedTuple):
@@ -44,7 +46,10 @@ class ExclusiveCreation(NamedTuple):
 
 
 class OtherCreation(NamedTuple):
-    directory: bytes
+    """A CREATE, a LINK, or an OPEN that creates a missing file."""
+
+    entry: Entry
+    uid: int | None
 
 
 class Reclaim(NamedTuple):
@@ -59,14 +64,15 @@ class ReclaimComplete(NamedTuple):
     pass
 
 
-Request = Removal | ExclusiveCreation | OtherCreation | Reclaim | ReclaimComplete
+NameChange = Removal | ExclusiveCreation | OtherCreation
+Request = NameChange | Reclaim | ReclaimComplete
 
 
 def changed_directories(request: Request | None) -> set[bytes]:
     match request:
         case Removal(entry, target):
             return {entry.directory, (target or entry).directory}
-        case ExclusiveCreation(Entry(directory)) | OtherCreation(directory):
+        case ExclusiveCreation(Entry(directory)) | OtherCreation(Entry(directory)):
             return {directory}
     return set()
 
@@ -102,15 +108,15 @@ def parse(call: bytes) -> Request | None:
     reader = XdrReader(call[:_HEAD_BYTES])
     try:
         reader.fixed(28)
-        reader.skip_authentication()
+        uid = user.uid if (user := reader.credential()) else None
         reader.skip_authentication()
         tag, _minor_version, count = reader.opaque(_FIELD_BYTES), reader.number(), reader.number()
-        return _parse_operations(call, reader, tag, count) if reader.number() == _SEQUENCE else None
+        return _parse_operations(call, reader, tag, count, uid) if reader.number() == _SEQUENCE else None
     except MalformedXdr:
         return None
 
 
-def _parse_operations(call: bytes, reader: XdrReader, tag: bytes, count: int) -> Request | None:
+def _parse_operations(call: bytes, reader: XdrReader, tag: bytes, count: int, uid: int | None) -> Request | None:
     slot, highest_slot, _cache_this = reader.fixed(24), reader.number(), reader.number()
     results = [numbers(_SEQUENCE, 0) + slot + numbers(highest_slot, highest_slot, _RESTART_RECLAIM_NEEDED)]
     current = saved = b""
@@ -127,17 +133,26 @@ def _parse_operations(call: bytes, reader: XdrReader, tag: bytes, count: int) ->
         elif operation == _SAVEFH:
             saved = current
         elif operation == _REMOVE:
-            return Removal(_entry(current, reader), None, refusal(operation))
+            return Removal(_entry(current, reader), None, refusal(operation), uid)
         elif operation == _RENAME:
-            return Removal(_entry(saved, reader), _entry(current, reader), refusal(operation))
+            return Removal(_entry(saved, reader), _entry(current, reader), refusal(operation), uid)
         elif operation in (_CREATE, _LINK):
-            return OtherCreation(current)
+            if operation == _CREATE:
+                _skip_file_type(reader)
+            return OtherCreation(_entry(current, reader), uid)
         elif operation == _OPEN:
-            return _parse_open(call, reader, current, left)
+            return _parse_open(call, reader, current, left, uid)
         else:
             return ReclaimComplete() if operation == _RECLAIM_COMPLETE and not reader.number() else None
         results.append(numbers(operation, 0))
     return None
+
+
+def _skip_file_type(reader: XdrReader) -> None:
+    if (kind := reader.number()) == _SYMLINK:
+        reader.opaque(_HEAD_BYTES)
+    elif kind in _DEVICES:
+        reader.fixed(8)
 
 
 def _entry(directory: bytes, reader: XdrReader) -> Entry:
@@ -147,7 +162,7 @@ def _entry(directory: bytes, reader: XdrReader) -> Entry:
     return Entry(directory, name)
 
 
-def _parse_open(call: bytes, reader: XdrReader, handle: bytes, operations_left: int) -> Request | None:
+def _parse_open(call: bytes, reader: XdrReader, handle: bytes, operations_left: int, uid: int | None) -> Request | None:
     _seqid, access, deny, _client = reader.number(), reader.number(), reader.number(), reader.fixed(8)
     reader.opaque(_FIELD_BYTES)
     verifier = None
@@ -159,7 +174,8 @@ def _parse_open(call: bytes, reader: XdrReader, handle: bytes, operations_left: 
             reader.opaque(_HEAD_BYTES)
     claim = reader.number()
     if claim == _CLAIM_NULL and creates:
-        return OtherCreation(handle) if verifier is None else ExclusiveCreation(_entry(handle, reader), verifier)
+        entry = _entry(handle, reader)
+        return OtherCreation(entry, uid) if verifier is None else ExclusiveCreation(entry, verifier)
     if claim != _CLAIM_PREVIOUS:
         return None
     reader.number()

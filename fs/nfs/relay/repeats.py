@@ -8,7 +8,8 @@ A name counts as newer if
 
   R1  it and its directory have changed since this server started, or
   R2  both have changed since the client last heard from the previous server (`echoes.py`), or
-  R3  a doubtful request of another client has visibly created it, which may have happened just after the removal.
+  R3  a doubtful request of another client has created it, which may have happened just after the removal. If that
+      request leaves no proof, the file's owner decides, or else whether it changed in the last moment.
 
 Creating, linking and renaming all set the ctime of both the file and the directory.
 """
@@ -19,9 +20,11 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
-from fs.nfs.relay.calls import Entry, ExclusiveCreation, Removal
+from fs.nfs.relay.calls import Entry, ExclusiveCreation, NameChange, Removal
 
 _VERIFIER_MASK = 0x7FFFFFFF
+_COMMIT_NS = 50 * 10**6
+"""A client can get other replies for about this long while its removal waits for the journal."""
 
 
 class EntryTimes(NamedTuple):
@@ -32,6 +35,7 @@ class EntryTimes(NamedTuple):
     mtime: int
     atime: int
     directory_ctime: int
+    uid: int
 
 
 class Entries(Protocol):
@@ -52,21 +56,25 @@ class Doubt(NamedTuple):
         return self.started_ns <= time_ns <= now_ns or (self.heard_ns is not None and self.heard_ns <= time_ns)
 
 
-def may_repeat(removal: Removal, doubt: Doubt, others: Iterable[Removal | ExclusiveCreation], entries: Entries) -> bool:
+def may_repeat(removal: Removal, doubt: Doubt, others: Iterable[NameChange], entries: Entries) -> bool:
     """`others` are the doubtful requests of all other connections."""
     found, now_ns = entries.find(removal.entry), entries.now_ns()
     if found is None or (doubt.covers(found.ctime, now_ns) and doubt.covers(found.directory_ctime, now_ns)):
         return False
-    return not any(_has_created(other, removal.entry.name, found, entries) for other in others)
 
+    def has_created(other: NameChange) -> bool:
+        created = other.target if isinstance(other, Removal) else other.entry
+        same = entries.find(created) if created and created.name == removal.entry.name else None
+        if same is None or same.inode != found.inode:
+            return False
+        if isinstance(other, Removal):
+            return entries.find(other.entry) is None
+        if isinstance(other, ExclusiveCreation):
+            # nfsd keeps the verifier in the times until the client sets them (`nfsd4_create_file` in nfs4proc.c).
+            seconds = (word & _VERIFIER_MASK for word in struct.unpack("=II", other.verifier))
+            return (found.mtime, found.atime) == tuple(each * 10**9 for each in seconds)
+        if other.uid != removal.uid and found.uid in (other.uid, removal.uid):
+            return found.uid == other.uid
+        return doubt.heard_ns is not None and found.ctime >= doubt.heard_ns - _COMMIT_NS
 
-def _has_created(request: Removal | ExclusiveCreation, name: bytes, found: EntryTimes, entries: Entries) -> bool:
-    """Other creations need no protection. Their repeat either creates the name again or reports that it exists."""
-    created = request.entry if isinstance(request, ExclusiveCreation) else request.target
-    if created is None or created.name != name or (same := entries.find(created)) is None or same.inode != found.inode:
-        return False
-    if isinstance(request, Removal):
-        return entries.find(request.entry) is None
-    # nfsd keeps the verifier in the times until the client sets them (`nfsd4_create_file` in fs/nfsd/nfs4proc.c).
-    seconds = (word & _VERIFIER_MASK for word in struct.unpack("=II", request.verifier))
-    return (found.mtime, found.atime) == tuple(each * 10**9 for each in seconds)
+    return not any(map(has_created, others))

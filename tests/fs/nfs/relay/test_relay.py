@@ -40,8 +40,8 @@ def framed(message):
     return numbers(0x80000000 | len(message)) + message
 
 
-def compound(xid, *operations):
-    credential = numbers(1) + opaque(numbers(0) + opaque(b"c1") + numbers(2001, 2001, 0))
+def compound(xid, *operations, uid=2001):
+    credential = numbers(1) + opaque(numbers(0) + opaque(b"c1") + numbers(uid, 2001, 0))
     head = numbers(xid, 0, 2, 100003, 4, 1) + credential + numbers(0, 0) + opaque(b"") + numbers(2, len(operations) + 1)
     return framed(head + numbers(53) + SLOT + numbers(5, 1) + b"".join(operations))
 
@@ -69,6 +69,10 @@ def opening(handle, how, access=2, mask=WITH_MODE, xid=1):
 
 def reclaim(handle, **options):
     return opening(handle, numbers(0, 1, 0), **options)
+
+
+def mkdir(name, uid=2001):
+    return compound(1, putfh(ROOT), numbers(6, 2) + opaque(name), uid=uid)
 
 
 def create(name, verifier):
@@ -112,8 +116,8 @@ class Directory(dict):
         return 200
 
 
-def file(ctime=10, directory_ctime=10, inode=1, mtime=0, atime=0):
-    return EntryTimes(inode, ctime, mtime, atime, directory_ctime)
+def file(ctime=10, directory_ctime=10, inode=1, mtime=0, atime=0, uid=2001):
+    return EntryTimes(inode, ctime, mtime, atime, directory_ctime, uid)
 
 
 VERIFIER = struct.pack("=II", 0x80000005, 6)
@@ -135,6 +139,10 @@ CREATED = file(mtime=5 * 10**9, atime=6 * 10**9)
         pytest.param({b"x": file()}, None, [create(b"x", VERIFIER)], True, id="a doubtful open has failed"),
         pytest.param({b"x": file()}, None, [rename(b"y", b"x")], False, id="replaced by a doubtful rename"),
         pytest.param({b"x": file(), b"y": file(inode=2)}, None, [rename(b"y", b"x")], True, id="not replaced yet"),
+        pytest.param({b"x": file(uid=2002)}, None, [mkdir(b"x", 2002)], False, id="made by another user"),
+        pytest.param({b"x": file()}, 50, [mkdir(b"x", 2002)], True, id="another user's mkdir has failed"),
+        pytest.param({b"x": file()}, 50, [mkdir(b"x")], False, id="made by the same user in the last moment"),
+        pytest.param({b"x": file()}, 10**9, [mkdir(b"x"), mkdir(b"y")], True, id="the same user's mkdir has failed"),
     ],
 )
 @pytest.mark.parametrize("call", [remove(b"x"), rename(b"x", b"z")], ids=["remove", "rename"])
@@ -362,7 +370,8 @@ def the_directory_of_a_doubtful_request_counts_a_change(scene):
     scene.start(scene.a)
     ends, handle = scene.connect(scene.a), scene.handle("directory")
     unchecked = opening(handle, numbers(1, 0, 0, 0, 0) + opaque(b"x"))
-    operations = numbers(6), numbers(11), numbers(28) + opaque(b"x")
+    heads = numbers(6, 2), numbers(6, 3, 8, 1), numbers(6, 5) + opaque(b"target"), numbers(11), numbers(28)
+    operations = [head + opaque(b"x") for head in heads]
     for call in (unchecked, *(compound(1, putfh(handle), operation) for operation in operations)):
         before = directory.stat()
         while time.clock_gettime_ns(5) <= before.st_ctime_ns:
