@@ -119,7 +119,7 @@ def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd, relays: R
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
             return
         if any(map(recorded.begins_grace, questions)):
-            relays.start(keeper.idle_clients.dormant)
+            relays.start(keeper.awake)
         elif any(map(recorded.ends_grace, questions)):
             relays.end_grace()
         for reply in keeper.answer(questions):

@@ -42,6 +42,8 @@ __all__ = ["RUN", "NfsServer", "require_security"]
 _log = logging.getLogger(__name__)
 
 _START_ATTEMPTS = 2
+_DORMANT_KEPT_S = 60.0
+"""Dormant clients return one by one, and the relay must know the address of one that does so just before a crash."""
 _STALLED_S = 0.5
 """A single lost packet is no reason to record a host as stalled."""
 
@@ -74,6 +76,7 @@ class NfsServer:
         """The clients that were dormant on the previous server."""
         self._seen = Seen()
         """What the previous server, or this one, last knew about its clients."""
+        self._recalled_s = 0.0
         self._can_relay: bool | None = None
         self._notices = Notices(name, background, self.exports.admits)
         self._groups = IdentityResponder((identities.GROUPS,), background, self.names)
@@ -132,7 +135,7 @@ class NfsServer:
         if not self._started:
             self.names.recall(seen.names)
             self.names.forget_hosts(self.exports.table.may_need)
-        self.clients.previous, self._seen = seen.clients, seen
+        self.clients.previous, self._seen, self._recalled_s = seen.clients, seen, time.monotonic()
         self.dormant = frozenset((self.tracker.read() or NOBODY).dormant)
 
     def start_tracking(self) -> None:
@@ -235,6 +238,8 @@ class NfsServer:
             stalled |= {host: heard_s for host, heard_s in earlier.stalled.items() if host not in returned}
             known |= earlier.clients
             self.clients.previous = self.clients.previous or earlier.clients  # hactld was restarted.
+        if time.monotonic() < self._recalled_s + _DORMANT_KEPT_S:
+            known = {name: each for name, each in self.clients.previous.items() if name in self.dormant} | known
         clock_ms = self.nfsd.clock_ms() if known else None
         self._seen = Seen(clients=known, names=self.names.answers(), stalled=stalled, clock_ms=clock_ms)
         return self._seen

@@ -55,6 +55,15 @@ def test_a_new_server_replaces_the_previous_clock_on_the_record_without_waiting_
     assert served.address.peer_file.load().clock_ms == 2000
 
 
+def test_a_dormant_client_stays_on_the_record_after_the_grace_period_until_it_could_have_returned(served, monkeypatch):
+    known = {b"dormant": NfsClient("10.77.1.22", 0, 0), b"missing": NfsClient("10.77.1.23", 1, 1)}
+    served.nfs.recall(Seen(clients=known))
+    served.nfs.dormant = frozenset({b"dormant"})
+    assert served.nfs.for_next_server((), None).clients.keys() == {b"dormant"}
+    monkeypatch.setattr("fs.nfs._server._DORMANT_KEPT_S", 0)
+    assert not served.nfs.for_next_server((), None).clients
+
+
 @pytest.mark.parametrize("in_grace", [True, False])
 def test_the_clients_of_the_previous_server_stay_on_record_until_the_grace_period_ends(served, monkeypatch, in_grace):
     earlier = {b"awaited": NfsClient("10.77.1.22", 1, 1)}

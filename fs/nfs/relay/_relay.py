@@ -202,13 +202,13 @@ class RelayedVolume:
         except OSError as error:
             self.warn(f"a file may have kept a permission that was lent to its owner: {error}")
 
-    def start(self, dormant: Collection[bytes]) -> None:
+    def start(self, awake: Collection[bytes]) -> None:
         """Must be called while nfsd starts."""
         self.stop()
         try:
             returning = Returning.decode(_libc.read_text(self._returning))
             os.unlink(self._returning)
-            if hosts := RelayedHosts(returning, dormant):
+            if hosts := RelayedHosts(returning, awake):
                 self._relay = Relay(returning, hosts, self)
                 self._started.put(self._relay)
         except FileNotFoundError:

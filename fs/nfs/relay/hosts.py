@@ -79,7 +79,7 @@ class _Host:
 class RelayedHosts:
     """A dormant client has nothing to reclaim, and no request in flight unless its replies were stalled."""
 
-    def __init__(self, returning: Returning, dormant: Collection[bytes]) -> None:
+    def __init__(self, returning: Returning, awake: Collection[bytes]) -> None:
         self._hosts: dict[int, _Host] = {}
         by_address: dict[str, list[bytes]] = {}
         for name, client in sorted(returning.clients.items(), key=lambda item: -item[1].opens):
@@ -87,7 +87,7 @@ class RelayedHosts:
                 by_address.setdefault(client.address, []).append(name)
         for address, names in by_address.items():
             stalled_s = returning.stalled.get(address)
-            if (stalled_s is not None or any(name not in dormant for name in names)) and len(self._hosts) < HOSTS_MAX:
+            if (stalled_s is not None or any(name in awake for name in names)) and len(self._hosts) < HOSTS_MAX:
                 host = self._hosts.setdefault(key_of(address), _Host())
                 host.clients_left += len(names)
                 host.heard_ms = None if stalled_s is None else int(stalled_s * 1000)

@@ -101,6 +101,11 @@ class Keeper:
         return self._surveyed._replace(dormant=dormant, renewed=self._silence.renewed)
 
     @property
+    def awake(self) -> frozenset[bytes]:
+        """The recorded clients that are not dormant."""
+        return frozenset({*self._registry.recorded.done, *self._registry.recorded.may_reclaim})
+
+    @property
     def unwritten(self) -> bool:
         """Whether nfsd was told something that the disk does not have yet, or still waits for a reply."""
         return self._registry.wait_s(0) is not None or self._finishers.wait_s(0) is not None

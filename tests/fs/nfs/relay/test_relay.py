@@ -158,13 +158,14 @@ def returning(*addresses, version=4, stalled=None, any_port=False):
 
 def test_a_dormant_client_is_relayed_only_if_its_replies_were_stalled():
     known = returning("10.0.0.1", "10.0.0.2", "10.0.0.3", stalled={"10.0.0.2": 5.0})
-    hosts = RelayedHosts(Returning.decode(known.encode()), dormant=list(known.clients)[:2])
+    hosts = RelayedHosts(Returning.decode(known.encode()), awake=list(known.clients)[2:])
     assert [key_of(f"10.0.0.{number}") in hosts for number in (1, 2, 3)] == [False, True, True]
     assert hosts.heard_ms(key_of("10.0.0.2")) == 5000
 
 
 def test_a_host_is_released_when_all_its_clients_are_done_or_none_reclaims_any_more():
-    hosts, key = RelayedHosts(returning("10.0.0.1", "10.0.0.1", "10.0.0.2"), ()), key_of("10.0.0.1")
+    known = returning("10.0.0.1", "10.0.0.1", "10.0.0.2")
+    hosts, key = RelayedHosts(known, known.clients), key_of("10.0.0.1")
     assert [hosts.request(key, 0, completes=True) for _ in range(3)] == [False, True, False]
     steps = ((100, False), (99 + QUIET_S, True), (100 + QUIET_S, False), (99 + 2 * QUIET_S, False))
     assert [hosts.request(key + 1, now_s, reclaims=reclaims) for now_s, reclaims in steps] == [False] * 3 + [True]
@@ -243,7 +244,7 @@ class Scene:
         (self.top / RETURNING).write_bytes(known.encode())
         while time.clock_gettime_ns(5) <= self.top.stat().st_ctime_ns:
             time.sleep(0.001)
-        self.relays.start(())
+        self.relays.start(known.clients)
 
     def connect(self, host, port=700):
         """Returns the client's end and nfsd's end."""
