@@ -108,6 +108,8 @@ class Messenger:
             except (HaError, OSError) as error:
                 code = error.refusal if isinstance(error, RequestRefused) else RefusalCode.OTHER
                 reply = NodeReply(ident=request.ident, error=str(error) or repr(error), result={}, code=code.value)
+            except NodeWatchUnreachable:
+                return  # hactld is about to end. The outcome is unknown, so a refusal would be wrong.
             self._replies[request.ident] = reply
         known = self._replies[request.ident]
         if known is not None:

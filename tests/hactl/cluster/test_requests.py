@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
@@ -14,6 +15,7 @@ from hactl.cluster import requests
 from hactl.cluster.messages import LeaderRequest, Message, NodeRequest, Rescan
 from hactl.cluster.requests import Messenger
 from hactl.errors import HaError, NoAnswer, RefusalCode, RequestRefused
+from nodewatch.ipc._client import NodeWatchUnreachable
 
 
 class Net:
@@ -47,6 +49,8 @@ class Net:
             raise HaError("because")
         if request.ident == "busy":
             raise RequestRefused("not now", RefusalCode.BUSY)
+        if request.ident == "last":
+            raise NodeWatchUnreachable("socket", "not connected")
         return {"target": "n3"}
 
     async def request(self, node: str, ident: str = "i", timeout_s: float = 20) -> dict[str, Any]:
@@ -86,6 +90,18 @@ def test_a_node_that_does_not_answer_is_an_unknown_outcome() -> None:
     async def scene() -> None:
         with pytest.raises(NoAnswer, match="n2 did not answer"):
             await Net(lost=99).request("n2", timeout_s=0.01)
+
+    play(scene)
+
+
+def test_a_request_during_which_node_watch_ends_is_an_unknown_outcome_and_raises_nothing_there() -> None:
+    async def scene() -> None:
+        net, unhandled = Net(), []
+        asyncio.get_running_loop().set_exception_handler(lambda _loop, context: unhandled.append(context))
+        with pytest.raises(NoAnswer):
+            await net.request("n2", "last", timeout_s=0.05)
+        gc.collect()
+        assert (net.done, unhandled) == (["last"], [])
 
     play(scene)
 
