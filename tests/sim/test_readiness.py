@@ -15,6 +15,7 @@ import pytest
 from fencing.testing.fake import seed_label
 from hactl.cluster.messages import VolumeReport
 from hactl.volume.inventory import Inventory
+from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.executor import Executor
 
 from .cluster import Cluster, seams
@@ -241,3 +242,21 @@ def test_a_backup_stays_ready_after_a_slow_preparation(monkeypatch, prepare_s):
             if was_prepared:
                 ready.append(not volume.unready())
         assert set(ready) == {True}
+
+
+@pytest.mark.parametrize("late_ms", range(0, 2000, 250))
+def test_a_primary_that_lost_its_disk_for_a_moment_stays_ready_once_it_is_ready_again(late_ms):
+    """The result from before the fault must not count for a moment and then expire before the next check."""
+    with scenario() as cluster:
+        primary, others = cluster.serve()
+        cluster.world.run_until(cluster.world.now + late_ms)
+        path = cluster.path_to(primary, "v1")
+        path.cut("silent", None)
+        cluster.until(lambda: cluster.server("v1") in others)
+        cluster.world.run_until(cluster.world.now + 1500)
+        path.heal("silent")
+        volume = primary.daemon.node.volumes.seen["v1"]
+        cluster.until(lambda: volume.runtime.machine.phase is VolumePhase.STANDBY and not volume.unready())
+        for _ in range(60):
+            cluster.world.run_until(cluster.world.now + 50)
+            assert volume.unready() == ""

@@ -17,6 +17,8 @@ from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
 from hactl.volume.state_machine import VolumePhase
 
 CHECK_EVERY_S, RESTING_CHECK_EVERY_S = 2.0, 30.0
+_LASTS_S = (READY_S - CHECK_EVERY_S) / 2
+"""An older result could expire before a node that becomes a backup again is checked, so that readiness would flap."""
 _SILENT_DISK = "its disk has not answered"
 
 
@@ -36,6 +38,8 @@ class Readiness:
         self._may_rest = is_backup and is_idle_elsewhere
         if volume.served:  # The state machine checks the disk.
             volume.readiness_blocker, volume.checked_s = None, volume.node.clock.monotonic_s()
+        elif not is_backup and volume.node.clock.monotonic_s() - volume.checked_s > _LASTS_S:
+            volume.readiness_blocker = volume.readiness_blocker or "not checked yet"
         if not self._may_rest:
             self.close()
         if not is_backup:
