@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from fs.nfs.v3.wire.rpc import LAST_FRAGMENT, MalformedXdr, XdrReader, numbers, opaque
+from fs.nfs.v3.wire.rpc import LAST_FRAGMENT, MalformedXdr, XdrReader, numbers, opaque, record
 
 _CALL, _REPLY = 0, 1
 _COMPOUND_CALL = numbers(_CALL, 2, 100003, 4, 1)
@@ -123,8 +123,7 @@ def _parse_operations(call: bytes, reader: XdrReader, tag: bytes, count: int, ui
 
     def refusal(operation: int) -> bytes:
         body = numbers(_NOENT) + opaque(tag) + numbers(len(results) + 1) + b"".join(results)
-        reply = xid(call) + _ACCEPTED_REPLY + body + numbers(operation, _NOENT)
-        return numbers(LAST_FRAGMENT | len(reply)) + reply
+        return record(xid(call) + _ACCEPTED_REPLY + body + numbers(operation, _NOENT))
 
     for left in reversed(range(count - 1)):
         operation = reader.number()

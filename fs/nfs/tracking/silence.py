@@ -18,7 +18,7 @@ from typing import NamedTuple, Protocol
 
 from fs.nfs.tracking.entries import ClientInfo, Holding
 from fs.nfs.tracking.sessionless import LeasePort
-from fs.nfs.v3.wire.rpc import LAST_FRAGMENT, RpcCall, numbers
+from fs.nfs.v3.wire.rpc import RpcCall, numbers, record
 
 PATIENCE_S = 90
 """A silent client's locks are free after this time, which is the default NFS lease of Linux."""
@@ -122,5 +122,4 @@ class SilentClients:
 def renewal_call(client: ClientInfo) -> bytes:
     """A lone DESTROY_CLIENTID without credentials. nfsd shows the client ID in the byte order of the machine."""
     compound = numbers(0, _MINOR_VERSION, 1, _DESTROY_CLIENTID) + struct.pack("=Q", client.client_id)
-    call = RpcCall(_NFS, 4, _COMPOUND, compound).encode(client.client_id & 0xFFFFFFFF)
-    return numbers(LAST_FRAGMENT | len(call)) + call
+    return record(RpcCall(_NFS, 4, _COMPOUND, compound).encode(client.client_id & 0xFFFFFFFF))

@@ -116,7 +116,7 @@ class RpcServer:
                 self._admit(writer)
             try:
                 while (reply := await rpc.answer(self.program, await _read_record(reader), caller)) is not None:
-                    writer.write(rpc.numbers(rpc.LAST_FRAGMENT | len(reply)) + reply)
+                    writer.write(rpc.record(reply))
                     await writer.drain()
             finally:
                 self._remote.pop(writer, None)

@@ -76,6 +76,11 @@ def opaque(data: bytes) -> bytes:
     return numbers(len(data)) + data + bytes(-len(data) % 4)
 
 
+def record(message: bytes) -> bytes:
+    """Frames a message for TCP, as a single fragment."""
+    return numbers(LAST_FRAGMENT | len(message)) + message
+
+
 def text(value: str) -> bytes:
     return opaque(value.encode("utf-8", "surrogateescape"))
 
