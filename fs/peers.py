@@ -38,7 +38,7 @@ class NfsClient(NamedTuple):
 class Seen(NamedTuple):
     """`clients`: those of NFS, by the name that they give themselves. `names`: see `fs/names/subjects.py`.
 
-    `stalled` has the hosts that do not acknowledge nfsd's replies, and when each was last heard, in Unix time.
+    `stalled` has the hosts that do not acknowledge nfsd's replies, and when each last sent data, in Unix time.
     `clock_ms` is the wall clock minus the clock of the TCP timestamps (`fs/nfs/relay/echoes.py`)."""
 
     peers: frozenset[TcpPeer] = frozenset()

@@ -312,11 +312,11 @@ def soak(
     return result
 
 
-def play_programs(stage: Stage, seed: int, number: int, folder: Path, log: LogFunction) -> tuple[RunVerdict, str]:
+def play_programs(stage: Stage, seed: int, number: int, out: Path, log: LogFunction) -> tuple[RunVerdict, str]:
     """Returns the verdict and its description."""
     settings = Settings(seed=random.Random(f"{seed}/{number}").getrandbits(32), moves=3, crashes=1)
     try:
-        entry = programs.run_once(stage, log, folder, settings)
+        entry = programs.run_once(stage, log, out, settings)
     except LabError as error:
         return RunVerdict.UNKNOWN, f"round {number}: unknown: the programs could not start: {error}"
     headline = f"round {number}: {entry['verdict']}: programs with seed {settings.seed}; {entry['seen']}"

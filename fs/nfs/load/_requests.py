@@ -56,7 +56,7 @@ class Requests:
         self, within_s: float, refuse: Callable[[], None], *, withholding: bool = False, hangs: bool = False
     ) -> None:
         """Accepts no more requests, and returns when all replies have left. FsError if that fails or takes too long: an
-        operation may wait for its disk for ever. If a thread `hangs`, none is stopped (`Governor.outwait_hang`)."""
+        operation may wait indefinitely. If a thread `hangs`, none is stopped (`Governor.outwait_hang`)."""
         deadline = time.monotonic() + within_s
         try:
             refuse()

@@ -1,4 +1,4 @@
-"""Finds out when each host last heard from the previous server (pure).
+"""Finds out when each host last received a segment from the previous server (pure).
 
 A client's segments on its old connection, such as its answer to a tickle, echo the TCP timestamp of the last segment
 that it received (RFC 7323). With `tcp_timestamps` set to 2, that is the sender's monotonic clock in milliseconds. The

@@ -69,7 +69,7 @@ def program(ip_version: int, keys: Iterable[int], result: int) -> list[tuple[int
 class _Host:
     clients_left: int = 0
     heard_ms: int | None = None
-    """When it last heard from the previous server, if that is known."""
+    """When it last received a segment from the previous server, if that is known."""
     has_connected: bool = False
     has_shown: bool = False
     """Its first requests have been answered, or it is not expected soon."""

@@ -7,7 +7,7 @@ a repeat could only destroy a newer file, and the client is told at once that th
 A name counts as newer if
 
   R1  it and its directory have changed since this server started, or
-  R2  both have changed since the client last heard from the previous server (`echoes.py`), or
+  R2  both have changed since the client last received a segment from the previous server (`echoes.py`), or
   R3  a doubtful request of another client has created it, which may have happened just after the removal. If that
       request leaves no proof, the file's owner decides, or else whether it changed in the last moment.
 

@@ -38,13 +38,13 @@ class RenewalPort(LeasePort, Protocol):
 
 
 class Renewed(NamedTuple):
-    """When a client was last heard, and when its lease was last renewed for it."""
+    """When a client last sent a request, and when its lease was last renewed for it."""
 
     heard_s: float
     at_s: float
 
     def silent_s(self, shown_s: int | None, now_s: float) -> int | None:
-        """Corrects the silence that nfsd shows. Returns None if the client has been heard since."""
+        """Corrects the silence that nfsd shows. Returns None if the client has sent a request since."""
         return None if shown_s is None or now_s - shown_s > self.at_s + _ROUNDING_S else int(now_s - self.heard_s)
 
 

@@ -32,7 +32,7 @@ NAME = "programs"
 TOPOLOGY = "programs"
 """The topology of a lab that the drill starts itself."""
 HERE = Path(__file__).parent
-FOLDER = "programs"
+TOP_DIRECTORY = "programs"
 LIBRARY = "/usr/lib/false_errors.so"
 DORMANT_S = 10.0
 """After this time, the fault comes even if the idle client is not dormant, because hactl may have a reason for that."""
@@ -61,15 +61,15 @@ class ProgramsRun:
         self._faults: list[rules.Injection] = []
         self._observer = [*stage.nodes.values()][-1]
         """The node that is asked for the status. It is never one that is booting."""
-        folder = f"{FOLDER}/{time.time_ns()}"  # The host's own mount may have cached the names of an earlier run.
-        self._in_export(f"rm -rf {FOLDER}; umask 0; for name; do mkdir -p {folder}/$name; done; sync -f .", clients)
+        top = f"{TOP_DIRECTORY}/{time.time_ns()}"  # The host's own mount may have cached the names of an earlier run.
+        self._in_export(f"rm -rf {TOP_DIRECTORY}; umask 0; for name; do mkdir -p {top}/$name; done; sync -f .", clients)
         self._install_library()
         self._feed = run_script(
             lambda argv: stage.stream(stage.client, ["env", f"LD_PRELOAD={LIBRARY}", *argv]),
             HERE / "workload.py",
             mounts={client.name: client.mount_point for client in clients},
             third_mount=stage.share.mount_point,
-            folder=folder,
+            top=top,
             seed=seed,
         )
 

@@ -52,11 +52,11 @@ COMMANDS = {
 
 def create_inputs() -> None:
     rng = random.Random(0)
-    for folder in (SOURCE / "a", SOURCE / "b/c"):
-        folder.mkdir(parents=True)
+    for parent in (SOURCE / "a", SOURCE / "b/c"):
+        parent.mkdir(parents=True)
         for number, (mode, size) in enumerate(((0o644, 100), (0o444, 70_000), (0o555, 5000))):
-            (folder / str(number)).write_bytes(rng.randbytes(size))
-            (folder / str(number)).chmod(mode)
+            (parent / str(number)).write_bytes(rng.randbytes(size))
+            (parent / str(number)).chmod(mode)
     (SOURCE / "symbolic").symlink_to("a/0")
     (SOURCE / "hard").hardlink_to(SOURCE / "b/c/1")
     (LOCAL / "Makefile").write_text(MAKEFILE)

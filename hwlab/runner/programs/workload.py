@@ -336,10 +336,10 @@ def call(workers: "list[Any]", *order: object) -> None:
 class Conductor:
     """Its public methods are the orders."""
 
-    def __init__(self, mounts: "dict[str, str]", third_mount: str, folder: str, seed: int) -> None:
-        third, kinds = Path(third_mount, folder), (Holder, Commands, Database, Mail, Locker)
+    def __init__(self, mounts: "dict[str, str]", third_mount: str, top: str, seed: int) -> None:
+        third, kinds = Path(third_mount, top), (Holder, Commands, Database, Mail, Locker)
         self._workers = {
-            client: [kind(client, FIRST_UID + number, Path(mount, folder), third, seed) for kind in kinds]
+            client: [kind(client, FIRST_UID + number, Path(mount, top), third, seed) for kind in kinds]
             for number, (client, mount) in enumerate(mounts.items())
         }
         self._all = [worker for workers in self._workers.values() for worker in workers]

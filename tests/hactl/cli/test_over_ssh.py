@@ -91,7 +91,7 @@ def test_init_names_the_command_that_initializes_each_witness_lun(
     assert advised == [f"hactl witness add {wwid}" for wwid in wwids]
 
 
-def test_init_initializes_the_witness_and_leaves_the_timing_to_a_script_that_has_a_terminal(tmp_path, monkeypatch):
+def test_init_initializes_the_witness_and_chooses_the_timing_of_virtual_machines(tmp_path, monkeypatch):
     monkeypatch.setattr(over_ssh, "start", lambda remotes, files: written.update(files))
     monkeypatch.setattr(over_ssh, "wait_until_complete", lambda remote: None)
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
