@@ -37,7 +37,7 @@ LABEL_BYTES_MAX = 16384
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
-FORMAT = 12
+FORMAT = 13
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
@@ -81,11 +81,14 @@ SINCE = {
     "snapshot_schedule": 11,
     "snapshot_orders": 11,
     "protect_days": 12,
+    "handle_generation": 13,
 }
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
 UNPROTECTED = -1
 """The `protect_days` of a volume that a release without protected snapshots may still serve. It acts as 0."""
+ADAPTIVE = -2
+"""The `protect_days` of a volume whose snapshots adapt to its space. It needs format 13."""
 RESTORED = 2**64 - 1
 """The `round` of a LUN that is known to have older data than the others."""
 THREADS = 8
@@ -167,6 +170,7 @@ class Label(VolumeSettings):
     An adopted file system `fs_uuid` lies on the LUNs `data_wwids`, where `data_map` says; `wwids` is then the label's
     LUN alone. `scope` is the old server's name, and `old_lease_s` its NFS lease until the first grace period has ended.
     `drained` is an epoch whose owner has finished writing, on storage that cannot abort (`acquisition/in_flight.py`).
+    `handle_generation` changes whenever the file handles that clients have must become stale.
     `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, where older releases
     ignore it, and may differ between the LUNs of a volume.
     """
@@ -199,6 +203,7 @@ class Label(VolumeSettings):
     old_lease_s: int = 0
     drained: int = 0
     snapshot_orders: tuple[str, ...] = ()
+    handle_generation: int = 0
     round: int = field(default=0, compare=False)
     annex: annexes.Annex = field(default=annexes.EMPTY, compare=False, repr=False)
 
@@ -232,6 +237,8 @@ class Label(VolumeSettings):
     @property
     def format(self) -> int:
         """The lowest version that can hold all of this."""
+        if self.protect_days == ADAPTIVE:
+            return 13
         if used := [SINCE[name] for name, default in _DEFAULTS_FROM_8.items() if getattr(self, name) != default]:
             return max(*used, format_of("", (), self.exports))
         least = format_of(self.address, self.clients)
