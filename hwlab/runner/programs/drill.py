@@ -84,6 +84,14 @@ class ProgramsRun:
         self._sh(self._stage.client, f'rm -f {LIBRARY}; echo "$1" | base64 -d >{LIBRARY}', encoded)
 
     def _sh(self, host: str, script: str, *arguments: str) -> None:
+        """The first login to a host that has rebooted can take longer than ssh waits, while programs keep it busy."""
+
+        def is_reachable() -> bool:
+            with suppress(LabLost):
+                return not self._stage.exec(host, ["true"]).status
+            return False
+
+        wait_until(is_reachable, f"{host} to accept a login", PATIENCE_S)
         done = self._stage.exec(host, ["sh", "-ec", script, "sh", *arguments], timeout_s=PATIENCE_S)
         if done.status:
             raise LabError(f"`{script}` failed on {host}: {done.stderr.decode(errors='replace')[-300:]}")
