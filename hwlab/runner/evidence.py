@@ -11,17 +11,23 @@ from hwlab.machines.protocols import Stage
 from hwlab.paths import LogFunction
 from hwlab.runner.observers import LOGS
 
+WAITING = """for task in $(grep -ls '^State:.D' /proc/[0-9]*/task/*/status); do
+    grep -E '^(Name|Pid|Uid):' $task; cat ${task%status}stack
+done"""
+"""Lists the threads that sleep uninterruptibly, as those that wait for NFS or for a disk do."""
 ON_NODE = {
     "status.txt": "hactl status; hactl history; hactl timing",
     "takeovers.json": "hactl history --json",
     "journal.txt": f"journalctl --no-pager --output=short-precise --unit={DAEMON} --unit={NODEWATCH}",
     "kernel.txt": "dmesg",
+    "recorder.txt": "cat /run/hactl/nfs/*/hactl-recorder.log",
+    "waiting.txt": WAITING,
 }
 ON_TARGET = {
     "reservations.txt": "grep -r . /sys/kernel/config/target/core/*/*/pr /etc/target/pr 2>/dev/null",
     "kernel.txt": "dmesg",
 }
-ON_CLIENT = {"kernel.txt": "dmesg", "logs.tar": f"tar -c -C {LOGS} --exclude='./*/*' ."}
+ON_CLIENT = {"kernel.txt": "dmesg", "waiting.txt": WAITING, "logs.tar": f"tar -c -C {LOGS} --exclude='./*/*' ."}
 
 
 def collect(stage: Stage, history: RunHistory | None, folder: Path, log: LogFunction) -> None:

@@ -34,6 +34,8 @@ TOPOLOGY = "programs"
 HERE = Path(__file__).parent
 TOP_DIRECTORY = "programs"
 LIBRARY = "/usr/lib/false_errors.so"
+LOCKS = f'for mount; do stat -c "%n %i %u %z" $mount/{TOP_DIRECTORY}/*/locks/held $mount/{TOP_DIRECTORY}/*/locks; done'
+"""Shows what each client believes about the lock."""
 DORMANT_S = 10.0
 """After this time, the fault comes even if the idle client is not dormant, because hactl may have a reason for that."""
 SILENT_S = 60.0
@@ -237,6 +239,9 @@ def run_once(stage: Stage, log: LogFunction, directory: Path, settings: Settings
         if verdict is not RunVerdict.VALID:
             collect(stage, None, directory, log)
             (directory / "history.json").write_text(json.dumps(asdict(history)))
+            mounts = [*(client.mount_point for client in clients), stage.share.mount_point]
+            with suppress(LabError):
+                (directory / "locks.txt").write_bytes(stage.exec(stage.client, ["sh", "-c", LOCKS, "", *mounts]).stdout)
     return {
         "verdict": verdict,
         "seed": settings.seed,
