@@ -36,7 +36,6 @@ from fencing.devices._partitions import (
     partition_disk,
     run_tool,
     sector_bytes,
-    wipe,
 )
 from fencing.errors import FencingError, FormatFailed, FormatRefused, some
 from fencing.foreign import describe_key
@@ -282,19 +281,15 @@ def refuse_other_sectors(device: str, other: str) -> None:
         raise _refused(device, what, "use LUNs with the same sector size")
 
 
-def remove_volume(handle: Handle, devices: Sequence[str], *, with_data: bool) -> None:
-    """Take its label and every key off the disks of a stopped volume. The data stay on the second partition of each
-    disk, unless `with_data`. The keys go first: no disk is ever reserved without a label that says for what."""
-    if with_data:  # first: while there are labels, it can be tried again
-        for device in devices:
-            wipe(partition(device, 2))
+def remove_volume(handle: Handle, devices: Sequence[str], *, emptied: bool) -> None:
+    """Takes its label and every key off the disks of a stopped volume. The keys go first: no disk is ever reserved
+    without a label that says for what. `emptied` also removes the partitions and the client records."""
     for lun in handle.luns:
         lun.port.clear(handle.key.value)
     for lun in labelled(handle.luns):
         erase_labels(lun)
-    if with_data:
-        for device in devices:
-            blank(device)
+    for device in devices if emptied else ():
+        blank(device)
 
 
 @contextmanager

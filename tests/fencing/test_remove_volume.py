@@ -17,8 +17,7 @@ def test_a_disk_counts_as_empty_after_a_removal_with_its_data(tmp_path: Path) ->
     disk, image = tmp_path / "disk", bytearray(8 * MIB)
     image[448] = image[LABEL_AREA_END + 1024] = 2
     disk.write_bytes(image)
-    (tmp_path / "disk2").write_bytes(image[LABEL_AREA_END:])
     assert contents(str(disk)) == ["unknown data at byte 448"]
     handle: Any = SimpleNamespace(luns=[])
-    remove_volume(handle, [str(disk)], with_data=True)
+    remove_volume(handle, [str(disk)], emptied=True)
     assert contents(str(disk)) == []

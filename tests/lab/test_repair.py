@@ -188,6 +188,6 @@ def test_an_lvm_volume_that_lost_a_lun_is_removed(lab: Lab) -> None:
     in_parallel(lambda node: unplug(lab, node, "z"), nodes)
     wait_for(n1, "set", "suspended", "down", "stuck")
     hactl(n1, "volume stop set")
-    assert f"{lab.disks['z'].wwid} cannot be reached" in hactl(n1, "volume remove set --yes --wipe")
+    assert f"NOT ERASED on {lab.disks['z'].wwid}" in hactl(n1, "volume remove set --yes --wipe", 5)
     wait_for(n1, "set", "unknown")
     assert n1.sh(f"wipefs {lab.disks['y'].device}") == ""

@@ -95,7 +95,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
 
 @click.command("remove", cls=RelayableCommand)
 @click.argument("name", type=VOLUME)
-@click.option("--wipe", is_flag=True, help="Also erase the file system. ALL ITS DATA IS LOST.")
+@click.option("--wipe", is_flag=True, help="Overwrite the disks with zeros. ALL DATA AND SNAPSHOTS ARE LOST.")
 @yes_option
 @plan_option
 @config_option
@@ -106,6 +106,9 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     The label and the reservation are removed from each disk. The file system stays on the second partition unless you
     give --wipe. You can also remove a volume that has lost some or all of its LUNs. The file system of an adopted
     volume stays where it was, so that its old server can mount it again.
+
+    --wipe overwrites the whole disks and reads them back, which takes hours for large ones. Repeat the command if it is
+    interrupted. The exit code is 5 if the volume was removed, but one of its disks could not be erased.
 
     Example: hactl volume remove v1 --wipe
     """
@@ -132,7 +135,7 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         stopped.require_usable()
     if wipe and luns.label.data_wwids:
         fail(f"volume {name} was adopted, and hactl never erases adopted data. Nothing was changed", Exit.REFUSED)
-    what = "its data is lost" if wipe else "its data is kept"
+    what = "it first overwrites all data with zeros" if wipe else "its data is kept"
     lost = [f"{some(stopped.lost)} cannot be reached, and keeps its label, reservation and data"] * bool(stopped.lost)
     legs = [] if wipe else stopped.where_data_stays()
     steps = (f"this node removes label and reservation from {luns.identify()}; {what}", "all nodes forget the volume")
@@ -141,11 +144,14 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         say(line)
     data = "erase" if wipe else "keep"
     confirm(f"Remove volume {name} from {luns.identify()} and {data} its data?", yes=yes)
-    stopped.remove(with_data=wipe)
+    unerased = stopped.remove(with_data=wipe)
     own_disks = tuple(filter(is_local, luns.label.wwids))
     call(RescanDisks(volume=name, after="volume remove", removed=luns.label.volume_uuid, released=own_disks))
     if own_disks:
         _await_forgotten(name, "They forget it when they have logged out of its disks", APPEAR_S)
+    if unerased:
+        what = f"volume {name} is removed, but its data is NOT ERASED on {', '.join(unerased)}"
+        fail(f"{what}: overwrite or destroy each of these disks yourself", Exit.DEGRADED)
     freed = "its local disks" if own_disks else ", ".join(luns.labelled.values())
     click.echo(f"volume {name} is removed; {freed} can be reused")
     if luns.data:

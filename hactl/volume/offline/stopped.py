@@ -33,6 +33,7 @@ from hactl.protocol.status import Wanted
 from hactl.protocol.volumes import StopState
 from hactl.volume.offline.disks import Say, epochs, seen_luns
 from hactl.volume.offline.rules import require_stopped, require_takeable
+from hactl.volume.offline.wiping import wipe_volume
 from hactl.volume.settings import changed_label, with_settings
 from hactl.volume.storage.adopted import mapping_of
 from hactl.volume.storage.interface import room_on, stack_on
@@ -162,8 +163,8 @@ class StoppedVolume:
         """Returns a sentence for each LUN whose state only the label records."""
         return []
 
-    def remove(self, *, with_data: bool) -> None:
-        """Removes label and reservation from the LUNs that are left.
+    def remove(self, *, with_data: bool) -> list[str]:
+        """Removes label and reservation from the LUNs that are left. Returns the WWIDs that `with_data` did not erase.
 
         The label's LUN of an adopted volume is emptied, and its data LUNs are never written. One that this cluster has
         not reserved stays unreserved, because the old server may be using it again after an interrupted command."""
@@ -174,7 +175,9 @@ class StoppedVolume:
             with opened_data([device for device in data.values() if device not in reserved]) as luns:
                 for lun in luns:
                     remove_our_keys(lun, identity, handle.key.value)
-            remove_volume(handle, list(self.luns.labelled.values()), with_data=with_data or label.stack == ADOPTED)
+            unerased = wipe_volume(self.luns, self.say) if with_data else []
+            remove_volume(handle, list(self.luns.labelled.values()), emptied=with_data or label.stack == ADOPTED)
+        return unerased
 
     def accept_restore(self) -> tuple[str, ...]:
         """Lets the volume be served although some LUNs went back, and returns their WWIDs. A restored member of an md

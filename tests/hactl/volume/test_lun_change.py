@@ -406,7 +406,7 @@ def test_a_removal_goes_on_wherever_it_ended(storage: Storage, tmp_path: Path, m
         with _format.stopped_volume(
             devices, by.disk.identity, floor=0, intent=lambda epoch: None, whole=False
         ) as owned:
-            _format.remove_volume(owned[1], devices, with_data=False)
+            _format.remove_volume(owned[1], devices, emptied=False)
 
     for steps, after in itertools.product(range(40), (False, True)):
         storage.units = {

@@ -20,7 +20,7 @@ from fencing.model import Identity
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, own, seed_label
 from fs.mount._check import Checker
 from fs.mount.superblock import CheckOutcome
-from hactl.errors import RequestRefused
+from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings, LunEdit, LunLayout
 from hactl.protocol.volumes import StopState
 from hactl.storage_checks import fitness
@@ -141,6 +141,49 @@ def test_an_lvm_volume_that_lost_a_lun_is_stopped_and_removed_but_not_checked(st
         storage.find().check(repair=True, discard_log=False)
     storage.find().remove(with_data=False)
     assert storage.label("a") is None and not storage.units["a"].registrations
+
+
+@pytest.fixture
+def written(storage: Storage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
+    """The disks a, b and w are also files, which end with data."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(_format, "blank", lambda device: None)
+    for name in "abw":
+        Path(name).write_bytes(bytes(16 * SIZE - 6) + b"secret")
+    return storage
+
+
+def with_data() -> str:
+    return "".join(name for name in "abw" if b"secret" in Path(name).read_bytes())
+
+
+@pytest.mark.parametrize(("seen", "unerased", "kept"), [("abw", [], ""), ("ab", [], "w"), ("aw", ["b"], "b")])
+def test_a_wipe_erases_stale_legs_too_and_names_a_leg_that_it_cannot_reach(written, seen, unerased, kept):
+    written.add(mirror(COMPLETE, STALE), *seen)
+    assert written.find().remove(with_data=True) == unerased and with_data() == kept
+
+
+def test_a_wipe_names_a_lun_that_has_lost_its_label_and_does_not_write_to_it(written):
+    written.add(replace(STARTED, wwids=("a", "b"), stack="lvm"))
+    written.units["b"].blocks.clear()
+    assert written.find().remove(with_data=True) == ["b"] and with_data() == "bw"
+
+
+@pytest.mark.parametrize("step", ["data", "labels"])
+def test_an_interrupted_wipe_is_finished_by_its_repetition(written, monkeypatch, step):
+    def erase_one_label(lun):
+        written.units[lun.wwid].blocks.clear()
+        raise KeyboardInterrupt
+
+    written.add(mirror(COMPLETE, COMPLETE))
+    with monkeypatch.context() as patched, pytest.raises((HaError, KeyboardInterrupt)):
+        if step == "data":
+            patched.setattr("os.pwrite", lambda fd, data, at: len(data))
+        patched.setattr(_format, "erase_labels", erase_one_label)
+        written.find().remove(with_data=True)
+    assert with_data() == ("abw" if step == "data" else "")
+    assert written.find().remove(with_data=True) == [] and not with_data()
+    assert not any(map(written.label, "abw"))
 
 
 def test_a_minority_of_a_mirror_never_gets_a_newer_label(storage: Storage) -> None:
