@@ -37,6 +37,7 @@ from fencing.devices._partitions import (
     run_tool,
     sector_bytes,
 )
+from fencing.devices._zeroing import samples_differ, zero_data
 from fencing.errors import FencingError, FormatFailed, FormatRefused, some
 from fencing.foreign import describe_key
 from fencing.label import ADOPTED, MEMBERS_MAX, MIRROR, NO_MEMBER, Label, VolumeSettings, common_label, newest_label
@@ -157,6 +158,10 @@ def format_volume(
                 partition_disk(device, with_data=new.fstype != WITNESS_FS)
             if legs:
                 room = data_bytes(legs[0])
+                if both_legs and samples_differ(legs[0], legs[1], room):
+                    # Later, nothing could tell damage from old contents in a block that is allocated but unwritten.
+                    say(f"erasing the old data on {some(legs)}, because the legs must be equal")
+                    zero_data(legs, say, end=LABEL_AREA_END + room)
                 with both_legs(legs, room) if both_legs else nullcontext(partition(legs[0], 2)) as data:
                     mkfs(data)
                 second = members.COMPLETE if both_legs else members.BLANK

@@ -31,9 +31,9 @@ _HEAD_BYTES, _SAMPLES = 8 * MIB, 512
 class _DirectDisk:
     """Bypasses this host's cache, which may be older than the disk."""
 
-    def __init__(self, device: str, mode: str = "r") -> None:
+    def __init__(self, device: str, mode: str = "r", end: int | None = None) -> None:
         self._file = FileIO(device, mode, opener=lambda path, flags: os.open(path, flags | os.O_DIRECT))
-        self._device, self.size = device, self._file.seek(0, os.SEEK_END)
+        self._device, self.size = device, end or self._file.seek(0, os.SEEK_END)
         self._buffer, self._zeros = (memoryview(mmap.mmap(-1, MIB)) for _ in range(2))
 
     def close(self) -> None:
@@ -63,17 +63,17 @@ class _DirectDisk:
             raise
 
 
-def zero_data(devices: Sequence[str], say: Callable[[str], None]) -> None:
-    """Erases everything behind the label's area. The beginning of each disk is erased first, so that no node can mount
-    what an interruption leaves."""
+def zero_data(devices: Sequence[str], say: Callable[[str], None], *, end: int | None = None) -> None:
+    """Erases everything from the label's area to the `end`. The beginning of each disk is erased first, so that no node
+    can mount what an interruption leaves."""
     left, stopped = dict[str, int](), threading.Event()
     for device in devices:
-        with closing(_DirectDisk(device, "r+")) as disk:
+        with closing(_DirectDisk(device, "r+", end)) as disk:
             disk.zero(LABEL_AREA_END, LABEL_AREA_END + _HEAD_BYTES)
             left[device] = disk.size
 
     def zero_rest(device: str) -> None:
-        with closing(_DirectDisk(device, "r+")) as disk:
+        with closing(_DirectDisk(device, "r+", end)) as disk:
             for start in range(LABEL_AREA_END + _HEAD_BYTES, disk.size, _FLUSHED_BYTES):
                 if stopped.is_set():
                     return

@@ -56,7 +56,8 @@ def noted(label: Label, **values: Any) -> Label:
 
 def known_equal(label: Label) -> Label:
     """The legs were found equal, or one of them is about to get a full copy of the other."""
-    return noted(label, differing_bytes=0, differing_at=(), suspect=(), compare_from=0, returned_unix_s={})
+    label = noted(label, compare_from=0, unequal_from=0)
+    return noted(label, differing_bytes=0, differing_at=(), suspect=(), returned_unix_s={})
 
 
 def having(label: Label, *states: MemberState) -> set[str]:
@@ -210,7 +211,7 @@ def restarted_from(leg: str, found: Mapping[str, Label], token: str) -> Label:
         return plain(label, leg)
     label = changed(forgetting(label, set(own.wwids) - {leg}), [leg], state=COMPLETE)
     history = own.annex.branched(annex.Branch(own.seq + 1, token), 0).history
-    return known_equal(noted(label, history=history, faults={}, unequal_from=0))
+    return known_equal(noted(label, history=history, faults={}))
 
 
 def plain(label: Label, leg: str) -> Label:

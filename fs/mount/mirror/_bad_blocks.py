@@ -37,6 +37,12 @@ class BadBlocks:
             return None
         return {offset for offset in offsets if offset < self.records_bytes or offset - self.records_bytes in free}
 
+    def find_unused(self, offsets: Collection[int]) -> Future[set[int]] | None:
+        """As `unused`, for any number of neighbouring blocks of the file system's part, and also in a snapshot pool.
+        A block may be in use again when the result arrives."""
+        find = self.owners.unused_finder([offset - self.records_bytes for offset in offsets])
+        return None if find is None else in_background(lambda: {offset + self.records_bytes for offset in find()})
+
     def describe(self, offsets: Collection[int]) -> Future[dict[int, str]]:
         name = self.owners.namer([offset - self.records_bytes for offset in offsets if offset >= self.records_bytes])
 

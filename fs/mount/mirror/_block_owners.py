@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 
 from fs.kernel._device import device_number, mounts
 from fs.kernel._libc import Descriptor, ioctl_in_place
@@ -22,6 +23,7 @@ _RECORD = struct.Struct("=2I4Q24x")
 _SPECIAL_OWNER, _FREE = 0x10, 1
 _AROUND_BYTES, _RECORDS_MAX = 256 << 10, 1024
 """Several kernels report the edges of a range incorrectly, so the range is wider than the block."""
+_WINDOW_RECORDS_MAX = 1 << 18
 _ALL_32, _ALL_64 = 2**32 - 1, 2**64 - 1
 _JOURNAL_INODE = "8"
 _NAME_CHARS_MAX = 200
@@ -37,6 +39,20 @@ class BlockOwners:
         if (mount := self._mount()) is None:
             return None
         return {offset for offset in offsets if _owners(mount, offset).get((True, _FREE)) == BLOCK_BYTES}
+
+    def unused_finder(self, offsets: Collection[int]) -> Callable[[], set[int]] | None:
+        """Returns a function that selects the free blocks, or None if the file system is not mounted. The blocks lie
+        close together, and need a single request, because ext4 goes through all its groups for each one."""
+        if (mount := self._mount()) is None:
+            return None
+        start, end = min(offsets), max(offsets) + BLOCK_BYTES
+        extents = _extents(mount, start, end, _RECORDS_MAX + min((end - start) // BLOCK_BYTES, _WINDOW_RECORDS_MAX))
+        free = (
+            range(max(first + -first % BLOCK_BYTES, start), min(last - BLOCK_BYTES + 1, end), BLOCK_BYTES)
+            for owner, first, last in extents
+            if owner == (True, _FREE)
+        )
+        return lambda: set(offsets).intersection(chain.from_iterable(free))
 
     def namer(self, offsets: Collection[int]) -> Callable[[], dict[int, str]]:
         """Returns a function that describes these blocks. It may take minutes, and does not keep the mount busy."""
@@ -77,18 +93,28 @@ class BlockOwners:
 
 
 def _owners(mount: Mount, offset: int) -> dict[tuple[bool, int], int]:
-    """Returns how many bytes of the block each owner has. An owner is an inode, unless it is marked as special."""
-    major, minor = map(int, mount.device.split(":"))
-    device, owners = minor & 0xFF | major << 8 | (minor & ~0xFF) << 12, dict[tuple[bool, int], int]()
-    low = _RECORD.pack(device, 0, max(offset - _AROUND_BYTES, 0), 0, 0, 0)
-    high = _RECORD.pack(device, _ALL_32, offset + _AROUND_BYTES, _ALL_64, _ALL_64, 0)
-    request = _HEAD.pack(0, 0, _RECORDS_MAX, 0) + low + high
-    buffer = bytearray(request + bytes(_RECORDS_MAX * _RECORD.size))
-    with suppress(OSError), Descriptor(os.open(mount.path, os.O_RDONLY | os.O_DIRECTORY)) as directory:
-        ioctl_in_place(directory, _GETFSMAP, buffer)  # If it fails, the block counts as used.
-        records = buffer[len(request) : len(request) + _HEAD.unpack_from(buffer)[3] * _RECORD.size]
-        for _, flags, start, owner, _, length in _RECORD.iter_unpack(records):
-            if (shared := min(start + length, offset + BLOCK_BYTES) - max(start, offset)) > 0:
-                key = bool(flags & _SPECIAL_OWNER), owner
-                owners[key] = owners.get(key, 0) + shared
+    """Returns how many bytes of the block each owner has."""
+    owners = dict[tuple[bool, int], int]()
+    for owner, start, end in _extents(mount, offset, offset + BLOCK_BYTES, _RECORDS_MAX):
+        if (shared := min(end, offset + BLOCK_BYTES) - max(start, offset)) > 0:
+            owners[owner] = owners.get(owner, 0) + shared
     return owners
+
+
+def _extents(mount: Mount, start: int, end: int, count: int) -> list[tuple[tuple[bool, int], int, int]]:
+    """Returns the owner, the start and the end of each extent in and around the range. An owner is an inode, unless it
+    is marked as special. The list is empty if the request fails, so all blocks count as used."""
+    major, minor = map(int, mount.device.split(":"))
+    device = minor & 0xFF | major << 8 | (minor & ~0xFF) << 12
+    low = _RECORD.pack(device, 0, max(start - _AROUND_BYTES, 0), 0, 0, 0)
+    high = _RECORD.pack(device, _ALL_32, end - BLOCK_BYTES + _AROUND_BYTES, _ALL_64, _ALL_64, 0)
+    request = _HEAD.pack(0, 0, count, 0) + low + high
+    buffer = bytearray(request + bytes(count * _RECORD.size))
+    with suppress(OSError), Descriptor(os.open(mount.path, os.O_RDONLY | os.O_DIRECTORY)) as directory:
+        ioctl_in_place(directory, _GETFSMAP, buffer)
+        records = buffer[len(request) : len(request) + _HEAD.unpack_from(buffer)[3] * _RECORD.size]
+        return [
+            ((bool(flags & _SPECIAL_OWNER), owner), first, first + length)
+            for _, flags, first, owner, _, length in _RECORD.iter_unpack(records)
+        ]
+    return []

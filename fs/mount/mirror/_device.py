@@ -37,9 +37,9 @@ from fs.mount.mirror._array import TOP, MdArray, admit_first_writes
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._bitmaps import BITMAP_AT, flush
 from fs.mount.mirror._copier import Copier
-from fs.mount.mirror._equalizer import Equalizer
 from fs.mount.mirror._layers import remove_mapped
 from fs.mount.mirror._reader import LegReader
+from fs.mount.mirror._scrub import cancel_scrub
 from fs.mount.mirror._shield import Shield
 from fs.mount.mirror._watch import DeviceWatch, connection_states
 from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo, leg_order
@@ -70,7 +70,7 @@ class MirrorDevice:
         self._layers, self._records_bytes = array.layers, data_at - records_at
         self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
         self.shield = Shield(array)
-        self.copier, self.equalizer = Copier(array, self.shield), Equalizer(array)
+        self.copier = Copier(array, self.shield)
         self.reader = LegReader(array, scratch=range(self._records_bytes - _SCRATCH_BYTES, self._records_bytes))
         self.bad_blocks = BadBlocks(array=array, owners=LayeredOwners(self.data), records_bytes=self._records_bytes)
 
@@ -250,6 +250,10 @@ class MirrorDevice:
         if not all(map(has_write_cache, layers)) and has_write_cache(disk):
             with self._array.changing, self._array.suspended():
                 flush(self._layers.reload(wwid, disk))
+
+    def cancel_scrub(self) -> str | None:
+        """A check would keep the mirror from growing, and a repair would overwrite an arbitrary leg."""
+        return cancel_scrub(self._array)
 
     def data_bytes(self) -> int:
         """Returns the room for the file system, or 0 if the mirror is not assembled."""

@@ -13,7 +13,8 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from operator import ne
 from typing import TypeVar
 
 from fs.kernel._libc import Descriptor
@@ -95,6 +96,11 @@ class Scanner:
             if doubtful == unreadable:
                 break
         return doubtful
+
+    def versions(self, disks: Sequence[str], piece: Extent) -> dict[int, tuple[bytes | None, ...]]:
+        """Returns what each disk has in each block."""
+        found = [_blocks(dict(self.parts([disk], *piece))) for disk in disks]
+        return {at: tuple(blocks[at] for blocks in found) for at in range(*piece, BLOCK_BYTES)}
 
     def _require_working(self, disks: Iterable[str]) -> None:
         """Any single sector may be bad, so it tries two."""
@@ -179,10 +185,7 @@ class LegReader:
                 raise OSError(errno.EIO, "a block stays unreadable after it was rewritten", device)
             return found
 
-        with array.suspended():
-            # The suspension may have waited for a leg to be dropped. That one can still be read, but has missed writes.
-            if not all(" AA " in (array.layers.guard(each) or ("", 0, ""))[2] for each in (*sources, wwid)):
-                raise OSError(errno.EIO, "a leg has been dropped")
+        with self._paused([*sources, wwid]):
             array.layers.reveal(wwid, until_unmask=True)
             until_s = time.monotonic() + _PAUSE_S
             for offset in offsets:
@@ -199,6 +202,41 @@ class LegReader:
                     break
         return findings
 
+    def digest_differences(self, disks: Sequence[str], offsets: Iterable[int]) -> Future[dict[int, int]]:
+        """Returns a digest of both versions of each block that the two disks can read, and in which they differ."""
+        scanner = self._scanner()
+
+        def run() -> dict[int, int]:
+            found = (scanner.versions(disks, piece) for piece in _runs(offsets))
+            return {at: hash(pair) for piece in found for at, pair in piece.items() if None not in pair and ne(*pair)}
+
+        return in_background(run)
+
+    def equalize(self, wwids: Sequence[str], digests: Mapping[int, int]) -> dict[int, bool]:
+        """Copies the first few of these blocks from one leg to the other, while no write is in flight. Returns whether
+        each was copied. One that no longer has its digest from `digest_differences` is not."""
+        array, results = self._array, dict[int, bool]()
+        scanner, legs = Scanner(array.data_offset), [*map(array.layers.leg, wwids)]
+        with self._paused(wwids):
+            until_s = time.monotonic() + _PAUSE_S
+            for piece in _runs(digests):
+                versions = scanner.versions(legs, piece)
+                results |= {at: hash(pair) == digests[at] for at, pair in versions.items()}
+                for start, end in _runs(at for at in versions if results[at]):
+                    data = b"".join(versions[at][0] or b"" for at in range(start, end, BLOCK_BYTES))
+                    write_direct(legs[1], array.data_offset + start, data)
+                if time.monotonic() >= until_s:
+                    break
+        return results
+
+    @contextmanager
+    def _paused(self, wwids: Iterable[str]) -> Iterator[None]:
+        with self._array.suspended():
+            # The suspension may have waited for a leg to be dropped. That one can still be read, but has missed writes.
+            if not all(" AA " in (self._array.layers.guard(wwid) or ("", 0, ""))[2] for wwid in wwids):
+                raise OSError(errno.EIO, "a leg has been dropped")
+            yield
+
     def _scanner(self) -> Scanner:
         return Scanner(self._array.area.records_at, self._stopped.is_set)
 
@@ -206,6 +244,13 @@ class LegReader:
 def _pieces(extents: Iterable[Extent], size: int) -> Iterator[Extent]:
     for start, end in extents:
         yield from ((max(at, start), min(at + size, end)) for at in range(start - start % size, end, size))
+
+
+def _runs(offsets: Iterable[int]) -> Iterator[Extent]:
+    """Joins adjacent blocks, up to the size of the buffer."""
+    blocks = set(offsets)
+    ends = {offset + BLOCK_BYTES for offset in blocks}
+    return _pieces(zip(sorted(blocks - ends), sorted(ends - blocks), strict=True), _SIZES[0])
 
 
 def _blocks(parts: Mapping[int, bytes | None]) -> dict[int, bytes | None]:

@@ -1,7 +1,5 @@
 """Stands in for `fs/mount/mirror/_device.py` and `_growth.py`. Its `copier` is the shipped one."""
 
-from types import SimpleNamespace
-
 from fs.mount.mirror._copier import Copier
 from fs.mount.mirror.model import LegCondition, LegIo, leg_order
 
@@ -22,7 +20,6 @@ class Kernel:
         self.attached, self.array, self.size = self.layers.legs, Sysfs(self.md), 0
         self.shield = self.md.shield
         self.copier, self.reader, self.bad_blocks = Copier(self.array, self.shield), Reader(self.md), BadBlocks(self.md)
-        self.equalizer = SimpleNamespace(action=lambda: None)
 
     def assembled(self):
         return self.md.is_running and self.size > 0
@@ -120,6 +117,6 @@ class Kernel:
         self.layers.held = frozenset(wwids)
 
     def nothing(self, *_):
-        """The model has no metadata state and no write caches."""
+        """The model has no metadata state, no write caches and no other programs."""
 
-    resume = pass_flushes = nothing
+    resume = pass_flushes = cancel_scrub = nothing

@@ -1,10 +1,12 @@
 """Compares the two complete legs of a mirror, and records the result in the label's annex.
 
-The annex says from where a comparison is due, so it continues after a restart of hactld and on the next primary.
+The annex says from where a comparison is due, so it continues after a restart of hactld and on the next primary. The
+first one of a new mirror also makes its unused blocks equal.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Mapping
 from concurrent.futures import Future
@@ -16,10 +18,14 @@ from fs.mount.mirror.model import BLOCK_BYTES, BlockState
 from hactl.protocol.changes import Compared
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import window_bytes
-from hactl.volume.storage.mirror.equalization import NOTE_PROGRESS_BYTES, Equalization
+from hactl.volume.storage.mirror.equalization import Equalization
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.storage.mirror.rescue import LOST_MAX
+from nodewatch._host import NOTICE
 
+_log = logging.getLogger(__name__)
+
+NOTE_PROGRESS_BYTES = 1 << 30
 DAY_S = 86400
 REST_S = 3.0
 """Nothing is scheduled for this long after the volume has started here, or has made way for other work."""
@@ -42,6 +48,7 @@ class Scan:
     reading: Future[list[int]] | None = None
     began_s: float = 0.0
     next_s: float = 0.0
+    equalization: Equalization | None = None
     doubtful: list[int] = field(default_factory=list)
     differing_bytes: int = 0
     differing_at: list[int] = field(default_factory=list)
@@ -52,11 +59,15 @@ class Scan:
         self.differing_at = [*self.differing_at, *firsts][:NAMED_MAX]
 
 
+def _due_from(label: Label) -> int:
+    return min(filter(None, (label.annex.compare_from, label.annex.unequal_from)), default=0)
+
+
 class Comparisons:
     """All methods but `followed` and the properties run on the thread that tends the mirror."""
 
     def __init__(self, keeper: MirrorKeeper) -> None:
-        self.keeper, self._equalization = keeper, Equalization(keeper)
+        self.keeper = keeper
         self.owners: Mapping[int, str] = {}
         """What the differing blocks of the annex belong to."""
         self._naming: Future[dict[int, str]] | None = None
@@ -67,13 +78,13 @@ class Comparisons:
 
     @property
     def percent(self) -> int | None:
-        position = scan.position if (scan := self._scan) else self._equalization.position
-        return None if position is None else min(100 * position // max(self.keeper.handle.proposed.data_bytes, 1), 99)
+        scan, size = self._scan, self.keeper.handle.proposed.data_bytes
+        return None if scan is None else min(100 * scan.position // max(size, 1), 99)
 
     @property
     def is_idle(self) -> bool:
         label = self.keeper.handle.proposed
-        is_due = (label.annex.compare_from or label.annex.unequal_from) and members.is_whole(label)
+        is_due = _due_from(label) and members.is_whole(label)
         is_queued = self._is_queued and not self._is_requested
         return (is_queued or not is_due) and self.owners.keys() == set(label.annex.differing_at)
 
@@ -96,16 +107,14 @@ class Comparisons:
         self._note(compare_from=0, scheduled_from_unix_s=int(self.keeper.handle.ports.unix_s()))
 
     def make_way(self) -> None:
-        """Leaves md idle for a while."""
+        """Leaves the disks to other work for a while."""
         self._rest_until_s = self.keeper.handle.ports.clock() + REST_S
-        self._equalization.interrupt()
 
     def end(self) -> None:
         """The volume is about to leave this node."""
         if self._scan:
             self.keeper.device.reader.stop()
         self._scan, self._is_requested, self._rest_until_s = None, False, math.inf
-        self._equalization.interrupt()
 
     def tend(self) -> None:
         handle, device = self.keeper.handle, self.keeper.device
@@ -114,18 +123,18 @@ class Comparisons:
         now_s, self._is_queued = handle.ports.clock(), False
         if self._rest_until_s is None:
             self._rest_until_s = now_s + REST_S
-        self._equalization.follow(label)
+        if action := device.cancel_scrub():
+            line = "volume=%s mirror: cancelled a %s that another program started; use `hactl volume compare`"
+            _log.log(NOTICE, line, label.volume, action)
         self._name_differences(label)
         if self._scan and self._scan.branch != label.annex.history[-1:]:
             self._scan = None
-        is_resting = now_s < self._rest_until_s and bool(label.annex.unequal_from or not self._is_requested)
+        is_resting = now_s < self._rest_until_s and not self._is_requested
         if not members.is_whole(label):
             self._scan, self._is_requested = None, False
         elif is_resting or not device.idle() or device.data_bytes() < label.data_bytes:
             return
-        elif handle.proposed.annex.unequal_from:
-            self._equalization.advance(label)
-        elif label.annex.compare_from:
+        elif _due_from(label):
             self._advance(label, now_s)
         else:
             self._schedule(label)
@@ -142,7 +151,7 @@ class Comparisons:
         """Work that has failed raises OSError here, and is started again."""
         keeper, (first, size), legs = self.keeper, self.keeper.device.data_extent(), differences.best_first(label)
         if (scan := self._scan) is None:
-            start = max(first, label.annex.compare_from & -BLOCK_BYTES)
+            start = max(first, _due_from(label) & -BLOCK_BYTES)
             scan = self._scan = Scan(branch=label.annex.history[-1:], position=start)
             self._result = None
         if (reading := scan.reading) and reading.done():
@@ -153,7 +162,11 @@ class Comparisons:
             scan.length = max(scan.length // 2, 1 << 20) if took_s > _WINDOW_S else scan.length * 2
             if not self._is_requested:  # Other work gets the disks for half of the time.
                 scan.next_s = max(scan.next_s, now_s + took_s)
-        if scan.reading or len(keeper.rescue.found) >= LOST_MAX:
+            if scan.doubtful and label.annex.unequal_from:
+                scan.equalization = Equalization(keeper, legs, scan.doubtful)
+        if scan.equalization:
+            self._equalize(scan, scan.equalization)
+        if scan.reading or scan.equalization or len(keeper.rescue.found) >= LOST_MAX:
             return
         if scan.doubtful:
             self._recheck(scan, legs)
@@ -165,13 +178,22 @@ class Comparisons:
                 self._is_queued = True
                 return
             is_clean = not (scan.differing_bytes or keeper.rescue.found)
-            if is_clean and scan.position - label.annex.compare_from >= NOTE_PROGRESS_BYTES:
-                self._note(compare_from=scan.position)
+            if is_clean and scan.position - _due_from(label) >= NOTE_PROGRESS_BYTES:
+                due = {"compare_from": label.annex.compare_from, "unequal_from": label.annex.unequal_from}
+                self._note(**{name: max(start, scan.position) for name, start in due.items() if start})
             scan.length = min(scan.length, window_bytes(label.copy_mb_s))
             scan.end, scan.began_s = min(scan.position + scan.length, size), now_s
             scan.next_s = now_s + (scan.end - scan.position) / (label.copy_mb_s * 1e6)
             source, other = map(keeper.disk, legs)
             scan.reading = keeper.device.reader.compare([source], other, [(scan.position, scan.end)], {})
+
+    def _equalize(self, scan: Scan, equalization: Equalization) -> None:
+        try:
+            if (doubtful := equalization.step()) is not None:
+                scan.equalization, scan.doubtful = None, doubtful
+        except OSError:
+            self._scan = None
+            raise
 
     def _recheck(self, scan: Scan, legs: list[str]) -> None:
         """Clients wait for each recheck. Once a difference is certain, the rest of the window counts without one."""
@@ -192,7 +214,7 @@ class Comparisons:
 
     def _finish(self, scan: Scan) -> None:
         unix_s = int(self.keeper.handle.ports.unix_s())
-        ended = {"compare_from": 0, "scheduled_from_unix_s": unix_s, "compared_unix_s": unix_s}
+        ended = {"compare_from": 0, "unequal_from": 0, "scheduled_from_unix_s": unix_s, "compared_unix_s": unix_s}
         try:
             self.keeper.update(lambda label: members.noted(self._with_result(label, scan), **ended))
         finally:  # Without a majority, the keeper commits the same proposal later.

@@ -8,7 +8,7 @@ import pytest
 
 from fencing.mirror import members
 from fencing.mirror.annex import Branch
-from fs.mount.mirror.model import BlockState, SourceRead
+from fs.mount.mirror.model import BlockState
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.comparisons import DAY_S, Comparisons
 from hactl.volume.storage.mirror.copy_turns import CopyTurns
@@ -33,15 +33,12 @@ class Owner:
         self.label = members.known_equal(replace(mirror(a="complete", b="complete"), data_bytes=SIZE, copy_mb_s=1024))
         self.now_s, self.blocks, self.starts, self.md, self.copy_turns = 1000, {}, [], None, CopyTurns()
         self.rescue, self.schedule = Mock(lost={}, found=set()), Comparisons(self)
-        self.equalizer = Mock(action=lambda: self.md, position=lambda: 0, has_finished=lambda: True)
-        self.equalizer.start.side_effect = lambda _: setattr(self, "md", "repair")
-        self.equalizer.cancel.side_effect = lambda: setattr(self, "md", None)
+        self.free, self.rewritten, self.is_mounted = set(), set(), True
         self.clock = self.unix_s = lambda: self.now_s
         self.assembled = self.data_bytes = lambda: SIZE
         self.data_extent, self.idle, self.disk = lambda: (FIRST, FIRST + SIZE), lambda: not self.md, str
         self.near, self.unused = lambda _: {"b"}, lambda _: set()
         self.describe = lambda offsets: finished({offset: f"/file{offset}" for offset in offsets})
-        self.read = Mock(return_value=finished(SourceRead({}, {8 << 20})))
         self.wait(0)
 
     @property
@@ -58,6 +55,21 @@ class Owner:
 
     def recheck(self, sources, wwid, offsets, repair_source):
         return {offsets[0]: self.blocks[offsets[0]]}
+
+    def digest_differences(self, disks, offsets):
+        return finished({offset: 0 for offset in offsets if self.blocks[offset] is BlockState.DIFFERENT})
+
+    def find_unused(self, offsets):
+        return finished(self.free.intersection(offsets)) if self.is_mounted else None
+
+    def equalize(self, legs, digests):
+        if (offset := min(digests)) not in self.rewritten:
+            del self.blocks[offset]
+        return {offset: offset not in self.rewritten}
+
+    def cancel_scrub(self):
+        action, self.md = self.md, None
+        return action
 
     def wait(self, days=0, steps=60):
         """Returns whether a comparison has begun meanwhile."""
@@ -157,25 +169,55 @@ def test_a_block_that_no_leg_can_read_keeps_a_comparison_from_ending(owner):
     assert owner.label.annex.compared_unix_s
 
 
-def test_a_comparison_waits_until_new_legs_are_equal_and_that_continues_after_a_move(owner):
-    owner.label = members.noted(owner.label, unequal_from=1)
-    owner.wait()
-    owner.equalizer.position = lambda: 3 << 30
-    owner.wait()
-    owner.move()
-    owner.schedule.request()
-    assert not owner.wait() and 2 << 30 < owner.equalizer.start.call_args.args[0] <= 3 << 30
-    assert owner.schedule.followed().running
-    owner.md = None
-    assert owner.wait() and not owner.label.annex.unequal_from
+@pytest.fixture
+def new(owner):
+    """A new mirror, with old contents in three free blocks."""
+    owner.label, owner.free = members.noted(owner.label, unequal_from=1), {2 << 20, 3 << 20, 3 << 30}
+    owner.blocks = dict.fromkeys(owner.free, BlockState.DIFFERENT)
+    return owner
 
 
-def test_an_equalization_that_md_aborts_leads_to_a_search_for_lost_blocks(owner):
-    owner.label, owner.rescue.add = members.noted(owner.label, unequal_from=1), owner.rescue.found.update
-    owner.wait()
-    owner.md, owner.equalizer.has_finished = None, lambda: False
-    owner.wait()
-    assert owner.rescue.found == {8 << 20} and owner.label.annex.unequal_from and not owner.md
+def test_the_unused_blocks_of_new_legs_are_made_equal_and_that_continues_after_a_move(new):
+    while new.label.annex.unequal_from == 1:
+        new.wait(steps=1)
+    assert new.blocks.keys() == {3 << 30}
+    new.move()
+    assert new.wait() and FIRST < new.starts[0] <= 3 << 30
+    assert not (new.blocks or new.label.annex.unequal_from or new.label.annex.differing_bytes)
+
+
+def test_a_damaged_block_of_a_file_on_a_new_mirror_is_reported_and_not_overwritten(new):
+    new.blocks[4 << 20] = BlockState.DIFFERENT
+    new.wait()
+    assert new.blocks.keys() == {4 << 20} and new.schedule.owners == {4 << 20: "/file4194304"}
+    assert new.label.annex.differing_bytes == 4096 and not new.label.annex.unequal_from
+
+
+def test_a_block_that_was_written_after_it_was_found_free_is_not_overwritten(new):
+    new.rewritten = {3 << 20}
+    new.wait()
+    assert new.blocks.keys() == {3 << 20} and new.label.annex.differing_at == (3 << 20,)
+
+
+@pytest.mark.parametrize("obstacle", ["no mount", "error"])
+def test_old_contents_are_no_difference_while_the_file_system_cannot_be_asked(new, obstacle):
+    if obstacle == "error":
+        new.find_unused = Mock(side_effect=OSError)
+        with pytest.raises(OSError):
+            new.wait()
+        del new.find_unused
+    new.is_mounted = False
+    new.wait()
+    assert len(new.blocks) == 3 and not new.label.annex.differing_bytes
+    new.is_mounted = True
+    new.wait()
+    assert not (new.blocks or new.label.annex.differing_bytes)
+
+
+def test_only_the_first_comparison_overwrites_free_space(new):
+    new.wait()
+    new.blocks = {2 << 20: BlockState.DIFFERENT}
+    assert new.wait(30) and new.blocks and new.label.annex.differing_bytes == 4096
 
 
 @pytest.mark.parametrize("action", ["check", "repair"])
