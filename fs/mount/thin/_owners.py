@@ -1,8 +1,9 @@
-"""Says what the unreadable blocks of a mirror belong to, if the snapshot layer may lie on it."""
+"""Says what the unreadable or differing blocks of a mirror belong to, if the snapshot layer may lie on it."""
 
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Collection
 
 from fs.mount.mirror._block_owners import BlockOwners
@@ -21,10 +22,25 @@ class LayeredOwners(BlockOwners):
         pool = ACTIVE.get(self.device)
         return (lambda: _names(pool, offsets)) if pool else super().namer(offsets)
 
+    def unused_finder(self, offsets: Collection[int]) -> Callable[[], set[int]] | None:
+        pool = ACTIVE.get(self.device)
+        return (lambda: _unmapped(pool, offsets)) if pool else super().unused_finder(offsets)
+
+
+def _data_blocks(pool: ThinPool, offsets: Collection[int]) -> dict[int, int]:
+    layout = pool.catalog.layout
+    return {at: block for at in offsets if (block := index_in(layout.data, at // layout.block_bytes)) is not None}
+
+
+def _unmapped(pool: ThinPool, offsets: Collection[int]) -> set[int]:
+    blocks = _data_blocks(pool, offsets)
+    mapped = {block for block, _ in _users(pool, set(blocks.values()))}
+    return {at for at, block in blocks.items() if block not in mapped}
+
 
 def _names(pool: ThinPool, offsets: Collection[int]) -> dict[int, str]:
     catalog, size = pool.catalog, pool.catalog.layout.block_bytes
-    blocks = {at: block for at in offsets if (block := index_in(catalog.layout.data, at // size)) is not None}
+    blocks = _data_blocks(pool, offsets)
     names = dict.fromkeys(offsets, "the metadata of the snapshot pool, which all files need")
     try:
         users = _users(pool, set(blocks.values()))
@@ -45,12 +61,13 @@ def _names(pool: ThinPool, offsets: Collection[int]) -> dict[int, str]:
 
 def _users(pool: ThinPool, blocks: set[int]) -> dict[tuple[int, int], int]:
     """Returns the block of the file system, by data block and thin device."""
-    users, catalog = dict[tuple[int, int], int](), pool.catalog
+    users, catalog, ordered = dict[tuple[int, int], int](), pool.catalog, sorted(blocks)
     with pool.metadata.reserved():
         for device in (catalog.live, *catalog.devices.values()):
             argv = ("/usr/sbin/thin_dump", "--metadata-snap", "--dev-id", str(device), pool.devices.path("meta"))
             with pool.metadata.output(*argv) as dump:
                 for found in filter(None, map(_MAPPING.search, dump)):
                     origin, first, count = map(int, found.groups(b"1"))
-                    users |= {(at, device): origin + at - first for at in blocks if first <= at < first + count}
+                    inside = ordered[bisect_left(ordered, first) : bisect_left(ordered, first + count)]
+                    users |= {(at, device): origin + at - first for at in inside}
     return users
