@@ -51,7 +51,7 @@ lies beyond the history's end or in another branch, and the leg's next label sho
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from functools import partial
@@ -274,8 +274,10 @@ class MirrorHandle(Handle):
             self._end_if_lost({wwid: LostRace("it was restored to an earlier state", device=wwid) for wwid in outdated})
         self._end_if_lost(ask(Lane.KEYS, set(label.wwids) - fenced, self._fence_late, lambda _: True)[1])
 
-    def commit(self, label: Label) -> Label:
-        """`label` is made from `proposed`. NoMajority: it stays proposed, and the next owner may find it."""
+    def commit(self, label: Label, awaited: Collection[str] = ()) -> Label:
+        """`label` is made from `proposed`. NoMajority: it stays proposed, and the next owner may find it.
+
+        The `awaited` members get as much time as if the majority needed them."""
         self._end_if_lost({})
         taken, restored = self.taken.copy(), self._restored.copy()
         for seq in {own.label.seq for own in taken.values()}:
@@ -291,12 +293,12 @@ class MirrorHandle(Handle):
             self.taken.pop(wwid, None)
         self.proposed = label
         self._results.clear()
-        self._distribute(label)
+        self._distribute(label, awaited)
         self.label, self._trusted = label, frozenset(members.having(label, COMPLETE))
         self.proven_s = {wwid: own.began_s for wwid, own in taken.items()}
         return label
 
-    def _distribute(self, label: Label) -> None:
+    def _distribute(self, label: Label, awaited: Collection[str]) -> None:
         """Q10 and Q2."""
         written, errors = set[str](), dict[str, Exception]()
 
@@ -315,7 +317,8 @@ class MirrorHandle(Handle):
         complete = members.having(label, COMPLETE)
         if self.drops_a_leg(label) and not write(self._usable() & complete, bool):
             raise NoMajority(f"its last complete leg {min(complete)} takes no label", device=label.volume)
-        if not write(self._usable() - written, partial(members.is_majority, label)):
+        write(self._usable() - written, lambda have: members.is_majority(label, have) and have.issuperset(awaited))
+        if not members.is_majority(label, written):
             _require(label, written, errors)
 
     def _continuing_history(self, label: Label) -> Label:
@@ -347,6 +350,10 @@ class MirrorHandle(Handle):
     def behind(self) -> set[str]:
         """Returns the members that could be given the label, and do not have it."""
         return self._usable() & self.answering - self.current
+
+    def takers(self) -> set[str]:
+        """Returns the members that have taken exactly the last proposal."""
+        return {wwid for wwid, own in self.taken.copy().items() if own.label is self.proposed}
 
     def is_writing(self, wwid: str) -> bool:
         return wwid in self._writing

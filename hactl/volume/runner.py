@@ -190,7 +190,6 @@ class VolumeRuntime:
             _log.log(NOTICE, "volume=%s is released, because a host that it needs is shutting down", self.name)
             if self.machine.holding:
                 self._record_withdrawal(self.machine.order)
-                self.executor.disk.has_successor = False
             self.feed(Assigned(order=self.machine.order, mine=False))
 
     def _record_withdrawal(self, order: OrderNumber) -> None:

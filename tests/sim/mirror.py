@@ -183,6 +183,9 @@ class World(AdministeredCluster):
     def restore(self):
         """A disk returns to any earlier moment. Recent ones are more likely, because they are harder to notice."""
         random, wwid = self.random, self._any_disk()
+        if self.owner() and random.random() < 0.3:
+            self.miss_a_stop(wwid)
+            return
         if random.random() < 0.4:  # A backup makes a disk slow.
             self.arrays[wwid].latency_s = random.choice(LATENCIES_S)
             self.run(random.uniform(0, 12))
@@ -201,9 +204,29 @@ class World(AdministeredCluster):
             self.run(2)
             World.strike(self, ("move", "move", "move", "crash", "restart"))
         self.arrays[wwid].restore(snapshot)
-        self.checker.restored(wwid, snapshot.at_s)
         self.counts["disks restored"] += 1
         self.check()
+
+    def miss_a_stop(self, wwid):
+        """A disk is disconnected during a stop or a planned move, and returns from a snapshot of a moment before."""
+        random, owner = self.random, self.owner()
+        snapshot = self.arrays[wwid].snapshot(self.now_s)
+        self.change_hot_chunk()
+        self.run(random.uniform(0.3, 2))
+        if not (owner.owns and snapshot.blocks):
+            return
+        sealing = owner.seal()
+        self.run(random.choice((0, 0, random.uniform(0, 0.4))))
+        self.disconnect(wwid, 60)
+        until_s = self.now_s + random.choice((30, 30, 30, random.random()))
+        while not sealing.dead and self.now_s < until_s:
+            self.run(0.1)
+        owner.crash()
+        self.arrays[wwid].restore(snapshot)
+        self.down[None, wwid] = self.now_s + random.choice((0, 0, 5))
+        self.counts["disks restored"] += 1
+        self.check()
+        self.keep_served()
 
     def disconnect(self, wwid, seconds):
         """The disk is taken away for work, and no running mirror gets it back without noticing."""

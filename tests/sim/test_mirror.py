@@ -1,6 +1,7 @@
 """The simulation of mirrors catches each planted fault; and what it once found."""
 
 import itertools
+import math
 from contextlib import nullcontext, suppress
 from functools import partial
 
@@ -115,6 +116,8 @@ PLANTED = {
     "unverified windows forgotten": (Copier, "attach", lambda *arguments: ATTACH(*arguments[:3], ()), LACKS),
     "only prompt members seen": (MirrorHandle, "commit", commit_seeing_only_prompt_members, LACKS),
     "marks not pinned": (Copier, "pin_marks", Kernel.nothing, LACKS),
+    "leg trusted that missed a stop": (MirrorHandle, "takers", lambda handle: set(handle.proposed.wwids), LACKS),
+    "marks cleared by a stop": (Copier, "freeze_marks", Kernel.nothing, LACKS),
     "no shield": (Shield, "insert", Kernel.nothing, "write has failed"),
     "no read hold": (MirrorKeeper, "_hold_last_leg", Kernel.nothing, "has got an error"),
     "unreadable bitmap is an error": (BitmapArea, "read", BitmapArea._read, "no recovery|is not served"),
@@ -141,6 +144,8 @@ LIKELY_SEED = {
     "unverified windows forgotten": 61,
     "only prompt members seen": 7,
     "marks not pinned": 1,
+    "leg trusted that missed a stop": 0,
+    "marks cleared by a stop": 0,
     "no shield": 43,
     "no read hold": 7,
     "unreadable bitmap is an error": 18,
@@ -157,6 +162,8 @@ FOCUS = {
     "late writes ignored": lambda world: world.outlast(world.hosts["b"], "hung"),
     "history ignored": World.roll_back,
     "marks not pinned": lambda world: (world.let_bits_expire(), world.restore()),
+    "leg trusted that missed a stop": lambda world: (world.let_bits_expire(), world.miss_a_stop("b")),
+    "marks cleared by a stop": lambda world: (world.let_bits_expire(), world.miss_a_stop("b")),
 }
 """Few seeds meet these faults. Their search saves time by giving a healthy mirror only the misfortune that matters."""
 
@@ -208,39 +215,62 @@ def test_kept_marks_cover_a_young_snapshot_of_a_leg_whose_marks_are_not_pinned(w
     assert leg.has(world.checker.acknowledged) == are_kept
 
 
-@pytest.mark.parametrize("labels", [1, 2])
-def test_a_snapshot_from_just_before_a_stop_is_exposed_by_two_more_labels(world, labels):
+def stop_after_a_write(world, *away):
+    """Returns a snapshot of leg b that lacks the last write, although it has the label of that time."""
+    world.unanswered = 0
     world.heal()
     world.run(3 * CLEAR_S)
-    owner, leg = world.owner(), world.arrays["b"]
-    one_label = partial(owner.keeper.update, lambda label: label)
-
-    def stop():
-        owner.serving = False
-        owner.kernel.stop()
-        owner.keeper.outdate_snapshots() if labels == 2 else one_label()
-        owner.keeper.close()
-
+    owner = world.owner()
     owner.order(partial(owner.keeper.guard, pulse=True))
     world.run(0.5)
-    snapshot = leg.snapshot(world.now_s)
+    snapshot = world.arrays["b"].snapshot(world.now_s)
     world.start(owner, owner.in_kernel, partial(owner.write, 3))
     world.run(0.5)
-    owner.order(stop)
-    world.run(1)
-    leg.restore(snapshot)
-    assert not leg.has(world.checker.acknowledged)
-    with nullcontext() if labels == 2 else pytest.raises(AssertionError, match=f"{LACKS}|old data|the legs differ"):
-        world.heal()
-    assert (leg.chunks == world.arrays["a"].chunks) == (labels == 2)
+    world.down |= {(None, wwid): math.inf for wwid in away}
+    owner.seal()
+    world.run(20)
+    world.stop()
+    world.down.clear()
+    return snapshot
 
 
-def test_the_successor_in_a_planned_move_outdates_snapshots_without_waiting_for_a_pulse(world):
+@pytest.mark.parametrize("away", ["", "b", "w", "bw"])
+@pytest.mark.parametrize("away_at_the_start", ["", "b"])
+def test_a_leg_that_is_restored_to_just_before_a_stop_gets_the_last_writes(world, away, away_at_the_start):
+    world.arrays["b"].restore(stop_after_a_write(world, *away))
+    assert not world.arrays["b"].has(world.checker.acknowledged)
+    world.down[None, away_at_the_start] = world.now_s + 4
+    world.keep_served()
+    world.run(4)
     world.heal()
-    owner, before = world.owner(), world.arrays["b"].label
-    owner.hand_over(successor := world.other_than(owner))
-    world.run(1)
-    assert successor.owns and members.went_back(world.arrays["a"].label, "b", before)
+    assert world.checker.acknowledged[3] and world.arrays["b"].has(world.checker.acknowledged)
+
+
+def test_a_leg_that_misses_a_stop_keeps_its_vote_and_needs_no_full_copy(world):
+    stop_after_a_write(world, "b")
+    label, counted = members.newest({wwid: world.arrays[wwid].label for wwid in "ab"})
+    assert not members.missing(label, counted) and members.having(label, members.STALE) == {"b"}
+    assert world.arrays["a"].bitmap[1] == 1 << 3
+
+
+def test_a_stop_leaves_a_slow_leg_complete_and_the_bitmap_clean(world):
+    world.arrays["b"].latency_s = 0.4
+    stop_after_a_write(world)
+    assert all(members.is_whole(world.arrays[wwid].label) and not world.arrays[wwid].bitmap[1] for wwid in "ab")
+
+
+def test_any_two_disks_start_after_a_power_cut_at_any_moment_of_a_stop():
+    for steps in itertools.count(step=3):
+        with simulated(World(0)) as world:
+            world.unanswered = 0
+            world.heal()
+            sealing = world.owner().seal()
+            world.run(steps * STEP_S)
+            for pair in itertools.combinations("abw", 2):
+                assert not members.missing(*members.newest({wwid: world.arrays[wwid].label for wwid in pair}))
+            if sealing.dead:
+                break
+    assert steps > 20
 
 
 def test_a_taker_goes_on_from_what_the_owner_wrote_until_it_was_fenced(world):

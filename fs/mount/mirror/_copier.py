@@ -13,7 +13,7 @@ from __future__ import annotations
 import errno
 import time
 from collections.abc import Iterable, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 
 from fs.mount.mirror._array import MdArray
@@ -71,6 +71,16 @@ class Copier:
         """Counts the recent writes as missed by the absent legs, or md would clear their bits when it stops."""
         with self._array.frozen():
             self._mark_missed(self.marks().chunks)
+
+    def freeze_marks(self, wwids: Iterable[str]) -> None:
+        """Has md keep the marks of these legs when it stops, as it would in a crash. Only the stop may follow."""
+        array, chunks = self._array, 0
+        for leg in filter(None, map(array.layers.leg, sorted(wwids))):
+            with suppress(OSError):  # md cannot clear the bitmap of a leg that has failed.
+                chunks |= array.area.read(leg, array.bitmap)
+        if chunks and array.get("bitmap/location") != "none":
+            array.put("sync_action", "frozen")
+            array.mark(chunks)
 
     def keep_marks(self, keep: bool) -> None:
         """Sets whether md keeps the bits of finished writes, or clears them after `CLEAR_S`."""

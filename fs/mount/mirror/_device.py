@@ -137,8 +137,11 @@ class MirrorDevice:
             with Tolerated(errno.EINVAL):  # Other devices have reserved the whole limit.
                 (settings / "min_ratio").write_text(str(_DIRTY_PERCENT))
 
-    def stop(self) -> None:
-        """Afterwards nothing writes to the legs. Their devices stay, because removing them takes much longer."""
+    def is_running(self) -> bool:
+        return self._array.get("array_state") not in ("", "clear", "inactive")
+
+    def withdraw(self) -> None:
+        """Removes the devices above md."""
         with self._array.changing:
             for link in (self.data, self.records):
                 Path(link).unlink(missing_ok=True)
@@ -147,6 +150,11 @@ class MirrorDevice:
             with ThreadPoolExecutor(len(TOP)) as threads:  # Each removal waits for the kernel's RCU.
                 list(threads.map(remove_mapped, self._array.top_devices()))
             self.shield.remove()
+
+    def stop(self) -> None:
+        """Afterwards nothing writes to the legs. Their devices stay, because removing them takes much longer."""
+        self.withdraw()
+        with self._array.changing:
             if self._array.get("array_state") not in ("", "clear"):
                 self._array.put("array_state", "clear")
 

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 
 from fencing.devices._disk import RECORDS_END, RECORDS_OFFSET
 from fencing.label import Label
@@ -68,6 +69,9 @@ class MirrorTeardown(threading.Thread):
         service.nfs.stop_nfsd()
         service.nfs.stop_tracking()
         service.file_system.deactivate(force=service.file_system.damaged())
+        if self.device.is_running():  # No label records this stop, so the bitmap must cover a restored leg.
+            with suppress(OSError):
+                self.device.copier.freeze_marks(self._label.wwids)
         self.device.disassemble()
 
     def fail_writes(self) -> None:

@@ -68,8 +68,6 @@ class FencedDisk:
     """How far a LUN that lacks data has caught up."""
     outdated: frozenset[str] = frozenset()
     """The restored LUNs of a mirror, while the volume cannot be served because of them."""
-    has_successor: bool = True
-    """False while this node leaves the volume for a shutdown, and no other node waits to take it."""
     _opened: tuple[Lun, ...] = ()
     _beside: dict[int, float] = field(default_factory=dict)
     """Keys that are registered beside this node's, and since when."""
@@ -280,7 +278,7 @@ class FencedDisk:
         """`drained`: the file system was unmounted in order. On storage that cannot abort, the label then spares the
         next owner its wait. The record goes BEFORE that, so that no restarted hactld mounts under this epoch again."""
         handle = self.handle if drained and self.writes_after_unmount else None
-        self.handle, self.has_successor = None, True
+        self.handle = None
         self.records.forget(self.volume)
         if handle is not None and not any(lun.in_use() for lun in handle.luns):
             with self._writing_labels, suppress(FencingError):  # Without the note, the next owner waits.

@@ -62,7 +62,7 @@ class AdministeredCluster(Cluster):
                 raise NoMirrorLeft
             for wwid in sorted(label.wwids, key=lambda wwid: wwid != leg)[: self.random.randint(1, 3)]:
                 seed_label(self.arrays[wwid].unit, label)
-                self.arrays[wwid].told = {}
+                self.arrays[wwid].told = self.arrays[wwid].stopped = {}
             self.checker.forgive()
             self.checker.may_diverge = True
             self.counts["recoveries"] += 1

@@ -2,16 +2,18 @@
 
 Restores. A restored disk lacks writes before anybody can look at it, so the promise is about its use. Some members are
 *from the past* if one of them still has the label of its snapshot, and no other has a label whose author had read a
-later label back from it. Nothing on those disks can show the restore. The checker demands nothing of such a majority,
-and forgives the lost writes if a node really starts from it. It demands every write of all other majorities, and of
-every leg that becomes complete by a copy.
+later label back from it, or records a later stop. Nothing on those disks can show the restore. The checker demands
+nothing of such a majority, and forgives the lost writes if a node really starts from it. It demands every write of all
+other majorities, and of every leg that becomes complete by a copy.
 
-The legs must end up equal in any case. The administrator has to ask for a comparison only where the manual says so:
-after a planned move that followed such a snapshot, and after a change to a leg that was never dropped.
+The legs must end up equal in any case. The administrator has to ask for a comparison only after a change to a leg that
+was never dropped.
 """
 
+from contextlib import contextmanager
 from functools import lru_cache
 
+from fencing.label import age
 from fencing.mirror import members
 from fencing.mirror.members import COMPLETE
 from hactl.volume.storage.io_timeouts import USEFUL_S
@@ -25,8 +27,6 @@ class Checker:
         self.may_diverge = self.may_differ = self.needs_comparison = False
         self.culprit = None
         """The leg that a comparison must suspect: it was changed, and no other leg has been away since."""
-        self.stops = []
-        """The time of each planned stop, and the legs that md had then."""
         self._redundant_proposals = 0
         self._majorities = lru_cache(1)(self._find_majorities)
         self.forgive()
@@ -76,7 +76,8 @@ class Checker:
 
     def _is_exposed(self, wwid, witnesses):
         arrays = self.world.arrays
-        return any(arrays[other].told.get(wwid, 0) > arrays[wwid].label.seq for other in witnesses)
+        known = (seqs.get(wwid, 0) for other in witnesses for seqs in (arrays[other].told, arrays[other].stopped))
+        return max(known) > arrays[wwid].label.seq
 
     def taking(self, node, found):
         """The node is about to write its first label, and has read these."""
@@ -108,21 +109,17 @@ class Checker:
                 contents = {array.chunks[chunk] for array in arrays if chunk not in array.unreadable}
                 assert len(contents) < 2, "the legs differ after a resynchronization"
 
-    def stopping(self, kernel):
-        """A disk is away while it is restored, so it does not matter whether the stop precedes the restore."""
-        self.stops.append((self.world.now_s, set(kernel.md.members)))
-        for wwid, member in kernel.md.members.items():
-            array = self.world.arrays[wwid]
-            if member.leg.is_gone and array.restored and array.restored[1] == array.label:
-                self.restored(wwid, array.restored[0])
-
-    def restored(self, wwid, snapshot_s):
-        is_cleared = any(at_s >= snapshot_s and wwid in legs for at_s, legs in self.stops)
-        if is_cleared and not self._is_exposed(wwid, self.world.arrays):
-            self.may_differ = self.needs_comparison = True
-            self.culprit = None
-            self.world.counts["restores across a stop"] += 1
-            self.forgive()
+    @contextmanager
+    def stopping(self, node):
+        """Surrounds the closing labels. If a complete leg has the last one, every disk with it records the stop."""
+        before, arrays = node.recorded, self.world.arrays
+        yield
+        last = node.recorded
+        takers = {wwid for wwid, array in arrays.items() if array.label and age(array.label) == age(last)}
+        if last.seq >= before.seq + 2 and takers & members.having(last, COMPLETE):
+            self.world.counts["stops that a leg missed"] += not takers >= members.having(before, COMPLETE)
+            for wwid in takers:
+                arrays[wwid].stopped = dict.fromkeys(members.having(before, COMPLETE), before.seq + 1)
 
     def changed(self, wwid, label):
         """Another program has written to a disk. `label` is the committed one, if there is an owner."""

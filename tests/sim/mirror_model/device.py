@@ -18,11 +18,11 @@ class Kernel:
         self.node, self.world, self.layers = node, node.world, Layers(node)
         self.md = Md(self.layers, is_recent=node.nexus == b"n2")
         self.attached, self.array, self.size = self.layers.legs, Sysfs(self.md), 0
-        self.shield = self.md.shield
+        self.shield, self.is_withdrawn = self.md.shield, False
         self.copier, self.reader, self.bad_blocks = Copier(self.array, self.shield), Reader(self.md), BadBlocks(self.md)
 
     def assembled(self):
-        return self.md.is_running and self.size > 0
+        return self.md.is_running and self.size > 0 and not self.is_withdrawn
 
     def assemble(self, disks, slots, data_bytes, suspect, near):
         array, md, dirty = self.array, self.md, 0
@@ -41,9 +41,13 @@ class Kernel:
             array.start_resync(dirty, held=bool(dirty) and len(legs) > 1)
             self.size = data_bytes
 
+    def withdraw(self):
+        self.is_withdrawn = True
+        with self.md.busy:
+            pause()
+
     def stop(self):
         with self.array.changing, self.md.busy:
-            self.world.checker.stopping(self)
             self.md.stop()
 
     def data_bytes(self):

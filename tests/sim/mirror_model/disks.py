@@ -30,6 +30,7 @@ class Snapshot(NamedTuple):
     chunks: dict
     bitmap: tuple
     told: dict
+    stopped: dict
 
 
 @dataclass
@@ -54,6 +55,8 @@ class Array:
     """The aborted writes that have yet to land, each with its time."""
     told: dict = field(default_factory=dict)
     """The `seq` that the author of its label had read back from each member. Only the checker uses it."""
+    stopped: dict = field(default_factory=dict)
+    """As `told`, for the last stop that it records: each leg that was complete then needs at least this `seq`."""
     restored: tuple | None = None
     """The time of the snapshot to which it has returned, and the label of that snapshot."""
     _decoded: tuple = (None, None)
@@ -83,9 +86,9 @@ class Array:
         return self._decoded[1]
 
     def snapshot(self, now_s):
-        return Snapshot(now_s, dict(self.unit.blocks), dict(self.chunks), self.bitmap, self.told)
+        return Snapshot(now_s, dict(self.unit.blocks), dict(self.chunks), self.bitmap, self.told, self.stopped)
 
     def restore(self, snapshot):
         self.unit.blocks, self.chunks = dict(snapshot.blocks), dict(snapshot.chunks)
-        self.bitmap, self.told, self.late_writes = snapshot.bitmap, snapshot.told, []
+        self.bitmap, self.told, self.stopped, self.late_writes = snapshot.bitmap, snapshot.told, snapshot.stopped, []
         self.restored = snapshot.at_s, self.label

@@ -189,17 +189,25 @@ class Node:
             self.kernel.copier = Copier(self.kernel.array, self.kernel.shield)
             self._taking = self.world.start(self, self.daemon, run)
 
-    def hand_over(self, successor):
+    def seal(self):
         """As `MirroredDisk.seal`. md stops, even in a copy, and the old keeper's threads continue for a while."""
+        world = self.world
 
-        def seal():
+        def run():
             self.serving = False
             self.comparisons.end()
+            self.kernel.withdraw()
+            with world.checker.stopping(self):
+                self.keeper.outdate_snapshots()
             self.kernel.stop()
             self.keeper.close()
-            self.world.counts["handovers"] += 1
+            world.counts["stops"] += 1
 
-        self.world.start(self, self.daemon, seal)
+        return world.start(self, self.daemon, run)
+
+    def hand_over(self, successor):
+        """The successor does not wait for a seal that takes long."""
+        self.seal()
         self.world.run(0.5)
         self.world.take(successor)
 

@@ -33,6 +33,8 @@ class Sysfs(_array.MdArray):
                 return str(md.slots)
             case "bitmap/time_base":
                 return str(md.time_base_s) if md.has_bitmap else ""
+            case "bitmap/location":
+                return "+8" if md.has_bitmap else "none"
             case "resync_start":
                 return _sectors(md.resync_start, "none")
             case "sync_max":

@@ -269,18 +269,23 @@ class MirroredDisk(FencedDisk):
     def seal(self, file_system: FileSystem) -> bool:
         """md writes its bitmap until it is stopped, and that requires an unmount."""
         file_system.deactivate(force=file_system.damaged())
+        self._outdate_snapshots()
         self.device.stop()
-        if not self.has_successor and self._keeper:  # A successor's first two labels do this within a second.
-            self._keeper.outdate_snapshots()
         self._close_keeper()
         return True
 
     def disassemble(self) -> None:
+        self._outdate_snapshots()
         self.device.disassemble()
 
-    def release(self) -> None:
-        self.keeper.outdate_snapshots()
-        super().release()
+    def _outdate_snapshots(self) -> None:
+        """Clients wait for this in a planned move, so the upper devices are removed at the same time."""
+        if (keeper := self._keeper) and self.device.is_running():
+            removal = POOL.submit(self.device.withdraw)
+            try:
+                keeper.outdate_snapshots()
+            finally:
+                removal.result()
 
     def forget(self, *, drained: bool = False) -> None:
         self._close_keeper()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from itertools import filterfalse
 
@@ -30,7 +30,6 @@ from hactl.volume.storage.mirror.returns import LegReturns
 
 _log = logging.getLogger(__name__)
 
-COMPARE = "if you restore a leg before the next start, run `hactl volume compare` afterwards"
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
@@ -255,16 +254,34 @@ class MirrorKeeper:
                 self._release(legs, set(legs))
 
     def outdate_snapshots(self) -> None:
-        """md has stopped and cleared its bitmap, so only the labels can expose a leg that is restored to an earlier
-        moment. The first label reaches the legs, and the second one records that."""
-        label = self.handle.proposed
+        """Runs after the last write, and BEFORE md stops and clears its bitmap. From then on, only the labels can
+        expose a leg that is restored to an earlier moment. If they do not cover all legs, the marks are kept."""
+        handle = self.handle
         try:
-            if not members.is_majority(label, self.handle.answering):
-                raise NoMajority("too few of its disks answer", device=label.volume)
-            for _ in range(2):
-                self.update(lambda label: label)
+            with self.proposing:
+                self._write_closing_labels()
+            if members.legs(handle.proposed) == members.having(handle.proposed, COMPLETE):
+                return
         except FencingError as error:
-            _log.warning("volume=%s mirror: the last labels are unconfirmed: %s; %s", label.volume, error.what, COMPARE)
+            _log.warning("volume=%s mirror: its closing labels are unconfirmed: %s", handle.proposed.volume, error.what)
+        if handle.lost:
+            self.abandon()  # md can then no longer write its bitmap.
+        else:
+            with suppress(OSError):  # The last leg has failed. That must not keep md from being stopped.
+                self.device.copier.freeze_marks(members.having(handle.proposed, COMPLETE))
+
+    def _write_closing_labels(self) -> None:
+        """The first label reaches the legs, and the second one records that. A leg that misses either is dropped."""
+        handle = self.handle
+        if not members.is_majority(handle.proposed, handle.answering):
+            raise NoMajority("too few of its disks answer", device=handle.proposed.volume)
+        for _ in range(2):
+            complete = members.having(handle.proposed, COMPLETE)
+            try:
+                handle.commit(handle.proposed, awaited=complete)
+            finally:  # Without a majority, the next owner finds the proposal on the other leg.
+                if complete & (takers := handle.takers()) and (late := complete - takers):
+                    handle.commit(members.changed(handle.proposed, late, state=STALE))
 
     def close(self) -> None:
         """From now on it touches neither labels nor legs: the next keeper may have them."""

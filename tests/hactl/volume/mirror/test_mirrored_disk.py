@@ -4,6 +4,7 @@ import asyncio
 import errno
 import threading
 from dataclasses import replace
+from operator import methodcaller
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -31,6 +32,15 @@ class Node:
         if self.busy:
             raise OSError(errno.EBUSY, "a process uses the mount")
         self.writers.remove("file system")
+
+    def is_running(self):
+        return "array" in self.writers
+
+    def withdraw(self):
+        assert "file system" not in self.writers
+
+    def outdate_snapshots(self):
+        assert self.writers == {"array", "keeper"}
 
     def stop(self):
         assert self.writers == {"array", "keeper"}
@@ -69,32 +79,26 @@ def test_a_mirror_that_cannot_be_unmounted_stays_guarded(disk):
     assert disk.keeper.writers == {"file system", "array", "keeper"}
 
 
-@pytest.mark.parametrize("has_successor", [True, False])
-def test_only_a_departure_without_a_successor_waits_to_outdate_snapshots(disk, has_successor):
+@pytest.mark.parametrize(
+    ("step", "stop"), [(methodcaller("seal", Mock()), "stop"), (MirroredDisk.disassemble, "disassemble")]
+)
+def test_snapshots_are_outdated_before_md_stops(disk, step, stop):
     calls = Mock()
-    disk._keeper, disk.device, disk.records, disk.has_successor = calls.keeper, calls.device, Mock(), has_successor
-    disk.seal(Mock())
-    outdating = [] if has_successor else ["keeper.outdate_snapshots"]
-    assert [call[0] for call in calls.method_calls] == ["device.stop", *outdating, "keeper.close"]
-    disk.forget()
-    assert disk.has_successor
-
-
-def test_a_stop_outdates_snapshots_before_it_is_recorded(disk):
-    keeper = disk._keeper = Mock()
-    disk.release()
-    assert [call[0] for call in keeper.method_calls] == ["outdate_snapshots", "update"]
+    disk._keeper, disk.device = calls.keeper, calls.device
+    step(disk)
+    names = [call[0] for call in calls.method_calls]
+    assert names.index("keeper.outdate_snapshots") < names.index(f"device.{stop}")
 
 
 @pytest.mark.parametrize(("answering", "commits", "why"), [(1, 0, "too few of its disks answer"), (3, 1, "no answer")])
-def test_snapshots_that_were_not_outdated_are_logged(caplog, answering, commits, why):
-    label = replace(MIRROR, states=("complete", "complete", "witness"))
-    handle = Mock(proposed=label, answering=label.wwids[:answering], refusing=frozenset())
+def test_the_marks_are_kept_if_the_closing_labels_fail(caplog, answering, commits, why):
+    label, device = replace(MIRROR, states=("complete", "complete", "witness")), Mock()
+    handle = Mock(proposed=label, answering=label.wwids[:answering], refusing=frozenset(), lost=None, takers=set)
     handle.commit.side_effect = NoMajority("no answer", device=label.volume)
-    unused = dict.fromkeys(("device", "disk", "abort", "hold_reads", "writes_ended"), Mock())
-    MirrorKeeper(handle=handle, proposing=threading.Lock(), **unused).outdate_snapshots()
-    assert handle.commit.call_count == commits
-    assert f"volume={label.volume} mirror: the last labels are unconfirmed: {why}; if you restore" in caplog.text
+    unused = dict.fromkeys(("disk", "abort", "hold_reads", "writes_ended"), Mock())
+    MirrorKeeper(handle=handle, device=device, proposing=threading.Lock(), **unused).outdate_snapshots()
+    assert handle.commit.call_count == commits and f"its closing labels are unconfirmed: {why}" in caplog.text
+    device.copier.freeze_marks.assert_called_once_with(set(label.wwids[:2]))
 
 
 def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
