@@ -346,6 +346,7 @@ class Node:
             disk_devices=self.local_disks.devices if self.local_disks.known() else None,
             lost_disks=self.local_disks.lost or None,
             disk_addresses=self.local_disks.new_addresses or None,
+            addresses=self.local_disks.own_addresses,
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
             kept_secrets=self.local_disks.kept_secrets,

@@ -31,6 +31,7 @@ PURE_HACTL = (
     "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
     "storage_checks/local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
     "volume/state_machine", "volume/storage/erasure/rules", "api/status", "volume/changes/next_step",
+    "volume/storage/local_disks/privacy",
     "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
     *(f"api/drivers/notifications/{name}" for name in ("ledger", "message", "policy", "settings")),
 )  # fmt: skip

@@ -185,6 +185,7 @@ class DaemonParts:
             disk_watch=LocalDiskWatch(
                 me=config.me,
                 disks=lambda: self.node.local_disks.known().values(),
+                admit=lambda addresses: self.node.local_disks.admit(addresses),
                 should_answer=lambda disk: self.node.is_offered(disk),
                 data_bytes=lambda: {
                     wwid: seen.label.data_bytes for seen in self.node.volumes.seen.values() for wwid in seen.label.wwids

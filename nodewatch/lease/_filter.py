@@ -10,56 +10,36 @@ Needs bpf(2), which a kernel may refuse (lockdown=confidentiality), and Linux 5.
 from __future__ import annotations
 
 import ctypes
-import errno
 import mmap
 import os
-import platform
 import struct
 
-_SYSCALL = {"x86_64": 321, "aarch64": 280, "riscv64": 280, "ppc64le": 361, "s390x": 351}
-_MAP_CREATE, _PROG_LOAD = 0, 5
-_ARRAY, _MMAPABLE, _SCHED_CLS = 2, 1 << 10, 3
-_ATTRIBUTES = 128
-"""Bytes, the unknown ones 0."""
-_DEADLINE = struct.Struct("=Q")
-_LIBC = ctypes.CDLL(None, use_errno=True)
+from nodewatch._bpf import EXIT, SET, bpf, instruction, load_program
 
-_INSTRUCTION = struct.Struct("=BBhi")
-_LOAD_ADDRESS, _LOAD_U64, _CALL, _SKIP_IF_ABOVE, _SET, _EXIT = 0x18, 0x79, 0x85, 0x2D, 0xB7, 0x95
+_MAP_CREATE = 0
+_ARRAY, _MMAPABLE, _SCHED_CLS = 2, 1 << 10, 3
+_DEADLINE = struct.Struct("=Q")
+
+_LOAD_ADDRESS, _LOAD_U64, _CALL, _SKIP_IF_ABOVE = 0x18, 0x79, 0x85, 0x2D
 _MAP_VALUE = 2  # BPF_PSEUDO_MAP_VALUE
 _KTIME_GET_BOOT_NS = 125
 _TC_ACT_UNSPEC, _TC_ACT_SHOT = -1, 2
-
-
-def _instruction(code: int, *, to: int = 0, source: int = 0, offset: int = 0, value: int = 0) -> bytes:
-    return _INSTRUCTION.pack(code, source << 4 | to, offset, value)
 
 
 def _program(map_fd: int) -> bytes:
     """Drops the packet unless deadline > now. Other filters may still drop what it lets pass."""
     return b"".join(
         (
-            _instruction(_LOAD_ADDRESS, to=1, source=_MAP_VALUE, value=map_fd) + _instruction(0),
-            _instruction(_LOAD_U64, to=6, source=1),
-            _instruction(_CALL, value=_KTIME_GET_BOOT_NS),
-            _instruction(_SKIP_IF_ABOVE, to=6, source=0, offset=2),
-            _instruction(_SET, value=_TC_ACT_SHOT),
-            _instruction(_EXIT),
-            _instruction(_SET, value=_TC_ACT_UNSPEC),
-            _instruction(_EXIT),
+            instruction(_LOAD_ADDRESS, to=1, source=_MAP_VALUE, value=map_fd) + instruction(0),
+            instruction(_LOAD_U64, to=6, source=1),
+            instruction(_CALL, value=_KTIME_GET_BOOT_NS),
+            instruction(_SKIP_IF_ABOVE, to=6, source=0, offset=2),
+            instruction(SET, value=_TC_ACT_SHOT),
+            instruction(EXIT),
+            instruction(SET, value=_TC_ACT_UNSPEC),
+            instruction(EXIT),
         )
     )
-
-
-def _bpf(command: int, attributes: bytes) -> int:
-    """A descriptor, closed when another program is executed. Raises OSError."""
-    number = _SYSCALL.get(platform.machine())
-    if number is None:
-        raise OSError(errno.ENOSYS, f"no bpf(2) known for {platform.machine()}")
-    found = _LIBC.syscall(number, command, ctypes.create_string_buffer(attributes, _ATTRIBUTES), _ATTRIBUTES)
-    if found < 0:
-        raise OSError(ctypes.get_errno(), f"bpf(2): {os.strerror(ctypes.get_errno())}")
-    return int(found)
 
 
 class Deadline:
@@ -67,13 +47,10 @@ class Deadline:
 
     def __init__(self) -> None:
         """Raises OSError where the kernel refuses."""
-        shared = _bpf(_MAP_CREATE, struct.pack("=5I", _ARRAY, 4, _DEADLINE.size, 1, _MMAPABLE))
+        shared = bpf(_MAP_CREATE, struct.pack("=5I", _ARRAY, 4, _DEADLINE.size, 1, _MMAPABLE))
         try:
             self._memory = mmap.mmap(shared, mmap.PAGESIZE)
-            program, licence = ctypes.create_string_buffer(_program(shared)), ctypes.create_string_buffer(b"GPL")
-            count = len(program) // _INSTRUCTION.size
-            attributes = struct.pack("=IIQQ", _SCHED_CLS, count, ctypes.addressof(program), ctypes.addressof(licence))
-            self.program = _bpf(_PROG_LOAD, attributes)
+            self.program = load_program(_SCHED_CLS, _program(shared))
             """To be attached to both directions of a link."""
         finally:
             os.close(shared)

@@ -542,6 +542,24 @@ def kept_marks(folder):
         rig.close()
 
 
+def frozen_marks(folder):
+    """Returns the chunks that a stop leaves marked after one write, without and with `freeze_marks`."""
+    rig, marked = Rig(folder, 32 * MIB, 32 * MIB), []
+    try:
+        for legs in ("", "ab"):
+            rig.assemble()
+            rig.wait(rig.device.idle)
+            write(rig.device.data, 10 * MIB, block_for(10 * MIB))
+            rig.device.withdraw()
+            rig.device.copier.freeze_marks(legs)
+            rig.device.disassemble()
+            stored = read_direct(rig.disks["a"], SMALL_BITMAP_AT, rig.small.stored_bytes)
+            marked.append(rig.small.decode(stored).bit_count())
+        return marked
+    finally:
+        rig.close()
+
+
 def dirty_pages(folder):
     """The file system has 16 MiB in its cache. Returns how many of them are written when a copy begins and ends."""
     rig, point = Rig(folder, 64 * MIB, 64 * MIB), folder / "mounted"
@@ -623,6 +641,7 @@ def announced(folder):
 SCENARIOS = (
     announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
     bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first, dirty_pages, lost_on_both,
+    frozen_marks,
 )  # fmt: skip
 
 if __name__ == "__main__":

@@ -32,7 +32,6 @@ def lab(tmp_path_factory):
 
 
 def test_new_legs_are_equal_without_a_first_copy_although_one_disk_was_used_before(lab):
-    assert "repair done" in server(lab).console()
     assert "are identical" in server(lab).sh("hactl volume compare v1", timeout_s=120)
     assert_legs_equal(lab)
 

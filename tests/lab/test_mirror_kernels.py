@@ -81,6 +81,10 @@ def test_the_marks_of_recent_writes_outlast_the_absence_of_a_leg(drive):
     assert drive("kept_marks") == {"copied_mib": 4, "missing": 0}
 
 
+def test_a_stop_clears_the_marks_unless_they_are_frozen(drive):
+    assert drive("frozen_marks") == [0, 1]
+
+
 def test_a_comparison_repairs_bad_sectors_without_counting_them(drive):
     assert drive("compared") == [{"1": False, "2": False, "9": True}, {"9": True}]
 

@@ -12,6 +12,7 @@ from hactl.cli.client import CommandGroup, Exit, fail
 from hactl.cli.disks import local
 from hactl.cli.disks.orders import follow, order_the_rest
 from hactl.cli.disks.paths import require_paths
+from hactl.cli.disks.privacy import require_private_legs
 from hactl.cli.options import confirm, json_option, yes_option
 from hactl.protocol.client import call
 from hactl.protocol.nodes import ShareDisk
@@ -82,6 +83,9 @@ def disk_set_network(network: str) -> None:
     for node in sorted(servers):
         if ipaddress.ip_address(addresses[node]) not in ipaddress.ip_network(network):
             fail(f"{node} has no address in {network}. Nothing was changed", Exit.REFUSED)
+    for volume in state.volumes:
+        legs = (node for node, row in rows if (row.volume, row.kind) == (volume.name, "leg"))
+        require_private_legs(volume, {node: addresses[node] for node in legs})
     require_paths(addresses, servers)
     moving = [(node, row.wwid) for node, row in rows if (row.address, row.network) != (addresses[node], network)]
     for node, wwid in moving:

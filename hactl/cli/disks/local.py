@@ -124,6 +124,10 @@ def check(
     return found
 
 
+def leg_addresses(disks: Sequence[NodeDisk], found: Sequence[ClaimedDisk]) -> dict[str, str]:
+    return {disk.node: claimed.address for disk, claimed in zip(disks, found, strict=True) if disk.device}
+
+
 def erasures(disks: Sequence[NodeDisk], found: Sequence[ClaimedDisk]) -> list[str]:
     return [erasure(disk, claimed.erased) for disk, claimed in zip(disks, found, strict=True) if claimed.erased]
 

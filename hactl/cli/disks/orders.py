@@ -11,6 +11,7 @@ import click
 from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.disks import local
 from hactl.cli.disks.local import NodeDisk
+from hactl.cli.disks.privacy import require_private_legs
 from hactl.cli.options import say
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
@@ -52,6 +53,7 @@ class WantedChange:
                 return False
             if not is_begun:
                 found = local.check(disks, claim, least_bytes=checked.leg_bytes, sector_bytes=checked.sector_bytes)
+                require_private_legs(self.volume, local.leg_addresses(disks, found), self.leaves)
                 agree(local.erasures(disks, found))
                 edit = self._edit(claimed := local.claim_all(disks, claim))
             if not planning:

@@ -11,6 +11,7 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.disks import local
 from hactl.cli.disks.local import NodeDisk
 from hactl.cli.disks.orders import WantedChange, checked_luns
+from hactl.cli.disks.privacy import require_private_legs
 from hactl.protocol.client import call
 from hactl.protocol.nodes import ShareDisk
 from hactl.protocol.storage.disks import GetDisks
@@ -42,6 +43,7 @@ def reuses_disk(change: WantedChange, new: NodeDisk, agree: Callable[[str], None
     if row is None or row.node == new.node or found.labelled_as != old or change.overwrite:
         return False
     step = f"{new} is the leg that {row.node or 'a removed node'} had, so {new.node} shares it as it is"
+    require_private_legs(volume, {new.node: found.address}, old)
     agree(step)
     call(ShareDisk(wwid=old, on=True, node=new.node, address=found.address, network=claim.network, relocate=True))
     click.echo(f"{step}; `hactl status` shows when it is in use again")

@@ -13,6 +13,7 @@ import click
 from hactl.cli import render
 from hactl.cli.client import Exit
 from hactl.cli.disks import paths
+from hactl.cli.disks.privacy import privacy_findings
 from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
 from hactl.doctor.reach import (
@@ -95,7 +96,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
         storage = paths.examine_used(hosts if _has_local_disks() else ())
     floating_ips, of_links = judge_links(tests, links, moved)
     of_storage, storage_paths = (
-        [*paths.path_findings(storage), *paths.device_findings(storage)],
+        [*paths.path_findings(storage), *paths.device_findings(storage), *privacy_findings(volumes)],
         paths.path_rows(storage),
     )
     found = worst_first([*findings(hosts, silent, volumes, blockers), *of_links, *of_storage])

@@ -14,6 +14,7 @@ from fencing.label import SINCE, format_of
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, progress, wait_until
+from hactl.cli.disks.privacy import require_private_settings
 from hactl.cli.options import (
     NODE,
     VOLUME,
@@ -191,6 +192,7 @@ def volume_set(
         change = replace(change, address=address if stopped else f"{address},{before.address}")
     if drop_address is not None:
         change = replace(change, address=without_address(name, before.address, drop_address))
+    require_private_settings(before, change)
     if stopped:
         if change.grace_s is not None and change.grace_s < before.grace_s:
             what = f"clients that wait for the volume may need its grace_s of {before.grace_s}"

@@ -18,6 +18,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.disks import local
 from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
+from hactl.cli.disks.privacy import require_private_new
 from hactl.cli.options import (
     DISK,
     clients_option,
@@ -126,7 +127,7 @@ def volume_import(
     claim = ClaimDisk(node="", volume=name, network=network, keep=True)
     if own_disks:
         local.require_usable_nodes(own_disks, call(GetStatus()))
-        local.check(own_disks, claim)
+    legs = local.leg_addresses(own_disks, local.check(own_disks, claim))
     names = [str(disk) for disk in (*disks, witness) if disk]
     with local.shared(own_disks, claim) if own_disks else nullcontext(names) as devices:
         imported = ImportedDisks(devices)
@@ -147,6 +148,7 @@ def volume_import(
         plan, state = plan_import(found, request), call(GetStatus())
         _refuse_conflicts(plan, found, state, reuse_name=reuse_name)
         _refuse_unservable(plan.label, found)
+        require_private_new(plan.label, legs)
         if plan.doubt and (sign := _sign_of_life(plan, imported, found, probe=not no_probe)):
             what = f"the old cluster is still serving the volume: {sign}"
             fail(f"{what}. {_MAKE_SURE}. Nothing was changed", Exit.REFUSED)

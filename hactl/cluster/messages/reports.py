@@ -329,6 +329,8 @@ class Report(FromAnyRelease):
     """Its local disks for which it finds no device or file."""
     disk_addresses: dict[str, str] | None = None
     """The new address for each of its local disks whose stored address it no longer has."""
+    addresses: tuple[str, ...] | None = None
+    """From where it may connect to local disks. None if its release does not say."""
     ordered_luns: tuple[str, ...] | None = None
     """The LUNs of pending orders that it can use. None if its release does not carry out such orders."""
     link_test: NewLinksReport | None = None

@@ -10,7 +10,7 @@ import errno
 import ipaddress
 import logging
 import socket
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field
 
 from fs.address._floating_ip import address_fault, host_interfaces, probe_tcp_path
@@ -39,6 +39,8 @@ class LocalDiskWatch:
 
     me: str
     disks: Callable[[], Collection[LocalDisk]]
+    admit: Callable[[Collection[str]], Awaitable[None]]
+    """Lets these addresses connect to this host's disks for a while."""
     should_answer: Callable[[LocalDisk], bool]
     """Whether another node's disk should be reachable. If its node is down or reports a fault, that is the cause."""
     data_bytes: Callable[[], Mapping[str, int]]
@@ -113,6 +115,7 @@ class LocalDiskWatch:
             if listener := self._listeners.pop(address, None):
                 listener.close()
             if action == OPEN_PORT:
+                await self.admit([planned for _, planned in portals])
                 self._listen(address)
         return {}
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import socket
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -37,6 +38,7 @@ class Nodes:
             name: LocalDiskWatch(
                 me=name,
                 disks=lambda: DISKS,
+                admit=AsyncMock(),
                 should_answer=lambda disk: disk.node not in self.down,
                 data_bytes=lambda: {"disk-n1": 512 << 20},
                 changed=lambda: None,

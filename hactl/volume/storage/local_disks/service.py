@@ -31,6 +31,7 @@ from hactl.volume.storage.local_disks import _initiator, _target, plan
 from hactl.volume.storage.local_disks._backing import Backing, DiskNotFound, geometry, label_wwid
 from hactl.volume.storage.local_disks._initiator import IscsiSession
 from hactl.volume.storage.local_disks._mapping_watch import MappingWatch
+from hactl.volume.storage.local_disks.admission import PortAdmission, reported
 from hactl.volume.storage.local_disks.plan import DiskTarget, Interface, KeptSecrets, Login, TargetState
 from nodewatch._host import NOTICE
 from nodewatch.ipc.view import View
@@ -71,6 +72,9 @@ class LocalDisks:
     """This node's disks for which it finds no device or file."""
     new_addresses: dict[str, str] = field(default_factory=dict)
     """Where this node would offer each disk whose stored address it no longer has."""
+    own_addresses: tuple[str, ...] = ()
+    """They are reported only if the cluster has local disks."""
+    _admission: PortAdmission = field(default_factory=PortAdmission)
     _primaries: frozenset[str] = frozenset()
     _exported: Mapping[str, TargetState] = field(default_factory=dict)
     _rescans: dict[str, Future[None]] = field(default_factory=dict)
@@ -122,15 +126,22 @@ class LocalDisks:
     async def check_addresses(self) -> None:
         config = self.config()
         mine = [disk for disk in self.known().values() if disk.node == config.me]
-        self._addresses = own = await in_pool(_own_addresses) if mine else []
+        self._addresses = own = await in_pool(_own_addresses) if self.known() else []
         present = ((disk, plan.present_address(disk, config.cluster.me(config.me).address, own)) for disk in mine)
-        if (new := {disk.wwid: address for disk, address in present if address != disk.address}) != self.new_addresses:
-            self.new_addresses = new
+        new = {disk.wwid: address for disk, address in present if address != disk.address}
+        if (new, reported(own)) != (self.new_addresses, self.own_addresses):
+            self.new_addresses, self.own_addresses = new, reported(own)
             self.changed()
+
+    async def admit(self, addresses: Collection[str]) -> None:
+        self._admission.expect(addresses)
+        await self._admission.apply(self.config(), self.known().values())
 
     def on_report(self, node: str, report: Report) -> None:
         holds = any(volume.holding and volume.members for volume in report.volumes.values())
         self._primaries = self._primaries | {node} if holds else self._primaries - {node}
+        if self._admission.on_report(node, report.addresses):
+            self._due.set()
         if report.kept_secrets != self._kept_by_others.get(node, {}):
             self._kept_by_others = {**self._kept_by_others, node: report.kept_secrets}
             self._due.set()
@@ -203,6 +214,7 @@ class LocalDisks:
             if disks or gone:
                 wait_s = RETRY_S
                 with self.background.attempt("sharing the local disks"):
+                    await self._admission.apply(self.config(), disks.values())
                     wait_s = await self._look(disks, gone)
             try:
                 await asyncio.wait_for(self._due.wait(), wait_s)
