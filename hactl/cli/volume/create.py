@@ -19,6 +19,7 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.disks import local
 from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
+from hactl.cli.disks.privacy import require_private_new
 from hactl.cli.disks.relay import RelayableCommand, run_on
 from hactl.cli.options import (
     clients_option,
@@ -168,12 +169,13 @@ def volume_add(
         fail("--snapshot-space requires LVM: add --stack lvm", Exit.USAGE)
     require_security(new)
     names, claim = [*map(str, disks)], ClaimDisk(node="", volume=name, network=network, overwrite=force)
-    devices = names
+    devices, legs = names, {}
     if own_disks:
         local.require_usable_nodes(own_disks, call(GetStatus()))
         seen = {wwid: device for device, wwid in visible_disks()}
         checked = local.check(own_disks, claim, least_bytes=least_bytes(new))
         devices = [seen[disk.wwid] for disk in checked if disk.wwid in seen]
+        legs = local.leg_addresses(own_disks, checked)
     if len(devices) == len(disks):
         _end_if_created(new, devices)
     if not accept_risk:  # Not earlier, because the command may be repeated for an existing volume.
@@ -181,6 +183,7 @@ def volume_add(
     refuse_known(name, reuse_name)
     servers = new.nodes or [disk.node for disk in own_disks if disk.device]
     new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe, servers=servers)
+    require_private_new(new, legs)
     with local.shared(own_disks, claim) if own_disks else nullcontext(names) as devices:
         for line in checked_erasures(devices, cluster, None if own_disks else call(GetStatus())) if force else ():
             say(line)
