@@ -16,6 +16,7 @@ from fs.rules.table import INSIDE, Export, ExportTable
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
+from hactl.cli.disks.privacy import require_private_settings
 from hactl.cli.options import VOLUME, config_option, json_option, xfs_risk_option
 from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
@@ -325,6 +326,7 @@ def _change_once(
     is_same, same = exports_digest(clients, exports) == seen, f"the exports of volume {name} stay as they are"
     if planning and is_same:
         unchanged(same)
+    require_private_settings(before, change)
     steps = tuple(_differences(old, new)) or (same,)
     _warn(_without(syntax.doubts(new), syntax.doubts(old)))
     _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old, new, each))
