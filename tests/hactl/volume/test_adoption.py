@@ -144,8 +144,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
         monkeypatch.setattr(module, "open_lun", made.open)
         monkeypatch.setattr(module, "contents", lambda device: made.contents)
         monkeypatch.setattr(module, "erase_labels", lambda lun: made.step("erase", made.units[lun.wwid].blocks.clear))
-    for name in ("wipe", "blank"):
-        monkeypatch.setattr(_format, name, lambda device: pytest.fail(device) if device[0] != "m" else None)
+    monkeypatch.setattr(_format, "blank", lambda device: pytest.fail(device) if device[0] != "m" else None)
     for user in (_format, interface):
         monkeypatch.setattr(user, "partition", lambda device, number: f"{device}{number}")
     monkeypatch.setattr(_format, "size_bytes", lambda device: made.units[device].size_bytes)

@@ -178,10 +178,10 @@ def test_an_interrupted_wipe_is_finished_by_its_repetition(written, monkeypatch,
     written.add(mirror(COMPLETE, COMPLETE))
     with monkeypatch.context() as patched, pytest.raises((HaError, KeyboardInterrupt)):
         if step == "data":
-            patched.setattr("os.pwrite", lambda fd, data, at: len(data))
+            patched.setattr("fencing.devices._zeroing._DirectDisk.is_zero", lambda disk, at: at < 15 * SIZE)
         patched.setattr(_format, "erase_labels", erase_one_label)
         written.find().remove(with_data=True)
-    assert with_data() == ("abw" if step == "data" else "")
+    assert [name for name in "abw" if written.label(name)] == list("abw" if step == "data" else "bw")
     assert written.find().remove(with_data=True) == [] and not with_data()
     assert not any(map(written.label, "abw"))
 

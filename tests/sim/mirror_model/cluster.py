@@ -1,5 +1,6 @@
 """Three hosts and the disks of one mirror."""
 
+import logging
 from collections import Counter
 from contextlib import contextmanager
 from functools import lru_cache
@@ -16,6 +17,8 @@ from .disks import CHUNK_BYTES, CHUNKS, FREE, Array
 from .node import USED, Node
 from .sysfs import modelled_devices
 from .threads import Scheduler
+
+logging.getLogger("hactl.volume.storage.mirror").addHandler(logging.NullHandler())  # The seeds would print warnings.
 
 
 class Cluster(Scheduler):

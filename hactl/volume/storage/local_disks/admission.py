@@ -58,7 +58,7 @@ class PortAdmission:
             return None
         now_s = time.monotonic()
         texts = {LOOPBACK, *(address for address, until_s in self._expected_until_s.items() if now_s < until_s)}
-        texts |= {address for node in config.numbers for address in config.cluster.me(node).addresses}
+        texts |= {address for node in config.cluster.nodes for address in node.addresses}
         texts |= {disk.address for disk in disks if disk.node}
         admitted = set[IPv4Address | IPv6Address]()
         for text in texts.union(*filter(None, reports)):

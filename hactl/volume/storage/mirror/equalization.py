@@ -33,7 +33,7 @@ class Equalization:
             if unused := self._unused.result():
                 blocks = {offset: digests[offset] for offset in sorted(unused)}
                 results = self._device.reader.equalize(self._legs, blocks)
-                unused -= results.keys()
+                unused.difference_update(results)
                 self._doubtful -= {offset for offset, is_equalized in results.items() if is_equalized}
                 return None
         return sorted(self._doubtful)

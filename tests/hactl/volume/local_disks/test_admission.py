@@ -48,6 +48,6 @@ def test_a_filter_that_the_kernel_refuses_is_logged_once_and_tried_again(monkeyp
             await port.apply(on("n1"), DISKS)
 
     monkeypatch.setattr(admission, "_port_filter", kernel := Mock())
-    kernel.admit_only.side_effect = [PermissionError(), PermissionError(), None]
+    kernel.admit_only.side_effect = [PermissionError("locked down")] * 2 + [None]
     asyncio.run(look())
     assert kernel.admit_only.call_count == 3 and caplog.text.count("needs a firewall") == 1

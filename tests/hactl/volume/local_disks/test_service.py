@@ -80,7 +80,7 @@ def test_a_target_admits_an_old_secret_only_while_its_node_reports_it(kernel):
     primary, third = node(kernel, "n1", [SimpleNamespace(wwids=(A, B, W))]), node(kernel, "n3")
     look(primary)
     for reported, key in ((primary.kept_secrets, KEY), ({}, NEW_KEY)):
-        third.on_report("n1", SimpleNamespace(kept_secrets=reported, volumes={}))
+        third.on_report("n1", SimpleNamespace(addresses=(), kept_secrets=reported, volumes={}))
         look(third)
         wanted = plan.credentials(on("n3"), key, W, "n1"), plan.credentials(on("n3"), NEW_KEY, W, "n2")
         assert kernel.export.call_args.args[0].admitted == wanted
@@ -178,7 +178,7 @@ def test_a_primary_without_a_leg_keeps_its_sessions_until_the_volume_has_left(ke
     look(primary, shared)
     assert kernel.log_out.call_count == 3
     for holding, admitted in ((True, 2), (False, 1)):
-        third.on_report("n1", SimpleNamespace(kept_secrets={}, volumes={"v1": Mock(holding=holding)}))
+        third.on_report("n1", SimpleNamespace(addresses=(), kept_secrets={}, volumes={"v1": Mock(holding=holding)}))
         look(third, shared)
         assert len(kernel.export.call_args.args[0].admitted) == admitted
 
