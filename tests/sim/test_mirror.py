@@ -65,11 +65,11 @@ def skip_verification(copy, sources, copied):
         copy._windows.popleft()
 
 
-def commit_seeing_only_prompt_members(handle, label):
+def commit_seeing_only_prompt_members(handle, label, awaited=()):
     for wwid in list(handle.taken):
         if wwid not in vars(handle.ports.ask).get("prompt", ()):
             del handle.taken[wwid]
-    label = COMMIT(handle, label)
+    label = COMMIT(handle, label, awaited)
     handle.ports.ask.prompt = handle.current
     handle.proven_s = dict.fromkeys(label.wwids, handle.ports.clock())
     return label
@@ -98,6 +98,22 @@ def return_without_comparison(label, wwid, unix_s):
 
 def suspect_the_other_leg(label, near):
     return min(members.legs(label), key=lambda wwid: wwid in label.annex.returned_unix_s), "it stayed"
+
+
+def reboot_without_a_leg(world):
+    """The kernel stops md at a forced reboot, so the marks are not frozen. The leg returns from a young snapshot."""
+    world.let_bits_expire()
+    snapshot = world.arrays["b"].snapshot(world.now_s)
+    world.change_hot_chunk()
+    world.run(1)
+    world.change_hot_chunk()
+    world.disconnect("b", 5)
+    world.run(3)
+    if owner := world.owner():
+        world.start(owner, owner.in_kernel, owner.kernel.stop)
+        world.run(0.5)
+        owner.crash()
+    world.arrays["b"].restore(snapshot)
 
 
 LACKS = "lacks an acknowledged write|has read old data|the legs differ"
@@ -130,38 +146,38 @@ PLANTED = {
 }
 """Each fault replaces an attribute, and must break the promise that the last item matches."""
 LIKELY_SEED = {
-    "growth forgets a missing leg": 7,
+    "growth forgets a missing leg": 91,
     "release too early": 0,
     "epoch not compared": 5,
-    "bitmap lost": 2,
+    "bitmap lost": 9,
     "restored leg trusted": 0,
-    "late writes ignored": 21,
-    "no deadline": 2,
-    "hung I/O not aborted": 1,
-    "history ignored": 3,
-    "files taken for free space": 1,
-    "no verification": 52,
-    "unverified windows forgotten": 61,
-    "only prompt members seen": 7,
+    "late writes ignored": 35,
+    "no deadline": 44,
+    "hung I/O not aborted": 78,
+    "history ignored": 52,
+    "files taken for free space": 8,
+    "no verification": 157,
+    "unverified windows forgotten": 691,
+    "only prompt members seen": 147,
     "marks not pinned": 1,
-    "leg trusted that missed a stop": 0,
-    "marks cleared by a stop": 0,
-    "no shield": 43,
+    "leg trusted that missed a stop": 35,
+    "marks cleared by a stop": 35,
+    "no shield": 99,
     "no read hold": 7,
-    "unreadable bitmap is an error": 18,
+    "unreadable bitmap is an error": 46,
     "leg dropped beside a dead one": 18,
-    "slow leg must be prompt": 24,
-    "copy before the resynchronization": 44,
-    "interrupted attachment trusted": 6,
-    "no comparison after a return": 41,
-    "wrong suspect": 27,
+    "slow leg must be prompt": 38,
+    "copy before the resynchronization": 58,
+    "interrupted attachment trusted": 160,
+    "no comparison after a return": 48,
+    "wrong suspect": 83,
 }
 """The search begins with a seed that has caught the fault, and continues with those that prefer the same plot."""
 FOCUS = {
     "epoch not compared": lambda world: world.strike(["split"]),
     "late writes ignored": lambda world: world.outlast(world.hosts["b"], "hung"),
     "history ignored": World.roll_back,
-    "marks not pinned": lambda world: (world.let_bits_expire(), world.restore()),
+    "marks not pinned": reboot_without_a_leg,
     "leg trusted that missed a stop": lambda world: (world.let_bits_expire(), world.miss_a_stop("b")),
     "marks cleared by a stop": lambda world: (world.let_bits_expire(), world.miss_a_stop("b")),
 }
@@ -186,6 +202,12 @@ def test_a_planted_fault_is_caught(name, monkeypatch):
         for seed in itertools.islice(itertools.count(LIKELY_SEED[name], len(PLOTS)), 300):
             run_focused(seed, FOCUS[name]) if name in FOCUS else run_seed(seed)
     print(seed, caught.value)
+
+
+@pytest.mark.sim
+@pytest.mark.parametrize("name", ["marks not pinned", "marks cleared by a stop", "leg trusted that missed a stop"])
+def test_a_focus_on_a_stop_breaks_no_promise_without_its_fault(name):
+    run_focused(LIKELY_SEED[name], FOCUS[name])
 
 
 @pytest.fixture
