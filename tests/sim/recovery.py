@@ -108,7 +108,6 @@ class World(disk_orders.World):
                 self.switch_off(host)
             for wwid, at_s in times.items():
                 arrays[wwid].restored = at_s, arrays[wwid].label
-                self.checker.restored(wwid, at_s)
             self._accept_loss()
             self.note("restore", [host.nexus.decode() for host in hosts])
 

@@ -275,6 +275,26 @@ def test_a_leg_that_misses_a_stop_keeps_its_vote_and_needs_no_full_copy(world):
     assert world.arrays["a"].bitmap[1] == 1 << 3
 
 
+def test_a_stop_repeats_the_label_that_the_last_complete_leg_has_missed(world, monkeypatch):
+    def write_all_but_one(handle, label, lun):
+        return (label.seq, lun.wwid) != (before.seq + 1, "a") and write(handle, label, lun)
+
+    def stop():
+        keeper.outdate_snapshots()
+        keeper.close()
+
+    world.unanswered, write = 0, MirrorHandle._write
+    world.heal()
+    keeper = world.owner().keeper
+    world.arrays["b"].sickness, world.arrays["b"].sick_until_s, world.writing = "failing", math.inf, True
+    world.run(3)
+    before = world.arrays["a"].label
+    monkeypatch.setattr(MirrorHandle, "_write", write_all_but_one)
+    world.owner().order(stop)
+    world.run(2)
+    assert members.having(before, members.COMPLETE) == {"a"} and members.went_back(world.arrays["w"].label, "a", before)
+
+
 def test_a_stop_leaves_a_slow_leg_complete_and_the_bitmap_clean(world):
     world.arrays["b"].latency_s = 0.4
     stop_after_a_write(world)

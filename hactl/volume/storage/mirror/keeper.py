@@ -271,17 +271,22 @@ class MirrorKeeper:
                 self.device.copier.freeze_marks(members.having(handle.proposed, COMPLETE))
 
     def _write_closing_labels(self) -> None:
-        """The first label reaches the legs, and the second one records that. A leg that misses either is dropped."""
+        """The first label reaches the legs, and the second one records that. A leg that misses either is dropped.
+        The last complete one gets a second chance instead."""
         handle = self.handle
         if not members.is_majority(handle.proposed, handle.answering):
             raise NoMajority("too few of its disks answer", device=handle.proposed.volume)
-        for _ in range(2):
+        taken = missed = 0
+        while taken < 2:
             complete = members.having(handle.proposed, COMPLETE)
             try:
                 handle.commit(handle.proposed, awaited=complete)
             finally:  # Without a majority, the next owner finds the proposal on the other leg.
                 if complete & (takers := handle.takers()) and (late := complete - takers):
                     handle.commit(members.changed(handle.proposed, late, state=STALE))
+            taken, missed = (taken + 1, missed) if complete & takers else (0, missed + 1)
+            if missed == 2:
+                raise NoMajority("its last complete leg takes no label", device=handle.proposed.volume)
 
     def close(self) -> None:
         """From now on it touches neither labels nor legs: the next keeper may have them."""
