@@ -31,6 +31,8 @@ REST_S = 3.0
 """Nothing is scheduled for this long after the volume has started here, or has made way for other work."""
 NAMED_MAX = 16
 """The annex keeps the first block of so many differing ranges."""
+_IDLE_BYTES = 1 << 20
+"""A new mirror with less I/O during a window is compared without rests."""
 _FIRST_WINDOW_BYTES, _WINDOW_S = 16 << 20, 2.0
 """Windows grow and shrink so that one takes about this long, because a comparison rests only between them."""
 
@@ -48,6 +50,8 @@ class Scan:
     reading: Future[list[int]] | None = None
     began_s: float = 0.0
     next_s: float = 0.0
+    used_bytes: int = 0
+    """The volume's own I/O on the legs, up to the end of the last window."""
     equalization: Equalization | None = None
     doubtful: list[int] = field(default_factory=list)
     differing_bytes: int = 0
@@ -160,7 +164,9 @@ class Comparisons:
             scan.doubtful, scan.position = reading.result(), scan.end
             took_s = now_s - scan.began_s
             scan.length = max(scan.length // 2, 1 << 20) if took_s > _WINDOW_S else scan.length * 2
-            if not self._is_requested:  # Other work gets the disks for half of the time.
+            used_before, scan.used_bytes = scan.used_bytes, sum(io.bytes for io in keeper.device.io(legs).values())
+            is_unused = label.annex.unequal_from and scan.used_bytes - used_before < _IDLE_BYTES
+            if not (self._is_requested or is_unused):  # Other work gets the disks for half of the time.
                 scan.next_s = max(scan.next_s, now_s + took_s)
             if scan.doubtful and label.annex.unequal_from:
                 scan.equalization = Equalization(keeper, legs, scan.doubtful)

@@ -34,6 +34,8 @@ class Owner:
         self.now_s, self.blocks, self.starts, self.md, self.copy_turns = 1000, {}, [], None, CopyTurns()
         self.rescue, self.schedule = Mock(lost={}, found=set()), Comparisons(self)
         self.free, self.rewritten, self.is_mounted = set(), set(), True
+        self.client_bytes_s = 0
+        self.io = lambda legs: {"a": Mock(bytes=self.now_s * self.client_bytes_s)}
         self.clock = self.unix_s = lambda: self.now_s
         self.assembled = self.data_bytes = lambda: SIZE
         self.data_extent, self.idle, self.disk = lambda: (FIRST, FIRST + SIZE), lambda: not self.md, str
@@ -212,6 +214,13 @@ def test_old_contents_are_no_difference_while_the_file_system_cannot_be_asked(ne
     new.is_mounted = True
     new.wait()
     assert not (new.blocks or new.label.annex.differing_bytes)
+
+
+@pytest.mark.parametrize(("client_bytes_s", "windows"), [(0, 8), (1 << 20, 4)])
+def test_the_first_comparison_rests_only_for_clients(new, client_bytes_s, windows):
+    new.blocks, new.client_bytes_s, new.label = {}, client_bytes_s, replace(new.label, copy_mb_s=100_000)
+    new.wait(steps=8)
+    assert len(new.starts) == windows
 
 
 def test_only_the_first_comparison_overwrites_free_space(new):
