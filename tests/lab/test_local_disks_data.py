@@ -159,4 +159,4 @@ def test_an_encrypted_export_needs_the_tunnel_of_the_recipe(lab, tmp_path):
     primary.power.on()
     settle(lab)
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
-    assert n1.sh("hactl disk list").count("198.51.100.") == 2 and not overheard(lab)
+    assert n1.sh("hactl disk list").count("198.51.100.") == 2

@@ -24,6 +24,9 @@ class NoMirrorLeft(Exception):
 
 
 class AdministeredCluster(Cluster):
+    _overwriting = None
+    """The administrator waits for this command. On slow disks, its repetitions would queue up for minutes."""
+
     def _replace(self, node, old):
         new = f"new{len(self.arrays)}"
         self.arrays[new], self.hosts[new] = Array(FakeLogicalUnit(name=new)), self.hosts[old]
@@ -77,9 +80,10 @@ class AdministeredCluster(Cluster):
         for wwid in keeper.troubles():
             if wwid in keeper.handle.diverged or (wwid in annex.faults and annex.faults[wwid].failures > 1):
                 owner.order(partial(keeper.retry, wwid, overwrite=wwid in keeper.handle.diverged))
-        if annex.differing_bytes and members.is_whole(keeper.handle.proposed):
+        is_waiting = self._overwriting is not None and not self._overwriting.dead
+        if annex.differing_bytes and members.is_whole(keeper.handle.proposed) and not is_waiting:
             self.counts["differences resolved"] += 1
-            owner.order(partial(keeper.retry, annex.suspect[0], overwrite=True))
+            self._overwriting = owner.order(partial(keeper.retry, annex.suspect[0], overwrite=True))
 
     def is_settled(self):
         """Returns whether the owner has nothing left to do. If the manual demands a comparison, it is ordered."""

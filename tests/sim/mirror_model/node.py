@@ -218,7 +218,7 @@ class Node:
             with suppress(FencingError):
                 work()
 
-        self.world.start(self, self.daemon, run)
+        return self.world.start(self, self.daemon, run)
 
     def _keep(self, handle):
         world, kernel = self.world, self.kernel
