@@ -87,8 +87,8 @@ SINCE = {
 NO_MEMBER = -1
 UNPROTECTED = -1
 """The `protect_days` of a volume that a release without protected snapshots may still serve. It acts as 0."""
-ADAPTIVE = -2
-"""The `protect_days` of a volume whose snapshots adapt to its space. It needs format 13."""
+ADAPTIVE, ADAPTIVE_FORMAT = -2, 13
+"""The `protect_days` of a volume whose snapshots adapt to its space, and the format that it needs."""
 RESTORED = 2**64 - 1
 """The `round` of a LUN that is known to have older data than the others."""
 THREADS = 8
@@ -238,7 +238,7 @@ class Label(VolumeSettings):
     def format(self) -> int:
         """The lowest version that can hold all of this."""
         if self.protect_days == ADAPTIVE:
-            return 13
+            return ADAPTIVE_FORMAT
         if used := [SINCE[name] for name, default in _DEFAULTS_FROM_8.items() if getattr(self, name) != default]:
             return max(*used, format_of("", (), self.exports))
         least = format_of(self.address, self.clients)

@@ -13,7 +13,7 @@ from fencing.acquisition.restored import restored
 from fencing.acquisition.witness import is_witness
 from fencing.errors import some
 from fencing.foreign import tool_of
-from fencing.label import MIRROR, UNPROTECTED, FoundLabel, Label, age
+from fencing.label import ADAPTIVE, MIRROR, UNPROTECTED, FoundLabel, Label, age
 from fencing.mirror import members
 from fencing.mirror.annex import Annex
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
@@ -21,7 +21,6 @@ from fencing.model import EPOCH_MAX, Identity, Key, cluster_tag
 from fs.adoption.signature import Signature
 from fs.mount.durability import mount_options
 from fs.mount.superblock import FILE_SYSTEMS
-from fs.mount.thin.protection import DEFAULT_DAYS
 from hactl.config.local_disks import is_local
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import ChangeSettings
@@ -190,7 +189,7 @@ def _rebuilt(disks: Sequence[NamedDisk], request: ImportRequest) -> Label:
         stack=first.stack,
         snapshots=first.snapshots,
         thin=found.thin,
-        protect_days=DEFAULT_DAYS if found.thin else UNPROTECTED,
+        protect_days=ADAPTIVE if found.thin else UNPROTECTED,
         address=request.given.address,
         lease_s=_LEASE_S,
         grace_s=request.given.lease_s or _LEASE_S,

@@ -207,7 +207,8 @@ class StoppedVolume:
                 return []
             (catalog, notes), label = found, self.luns.label
             left = [each for each in catalog.snapshots if each.name in catalog.names_after(label.snapshot_orders)]
-            return [notes.describe(each, notes.reasons(each, label.protect_days, (), time.time())) for each in left]
+            reasons = notes.protections(catalog, label.protect_days, (), time.time())
+            return [notes.describe(each, reasons[each.name]) for each in left]
         with self._volume_group() as group:
             return group.inactive_snapshots()
 
