@@ -149,7 +149,7 @@ _TO_DO: Mapping[Weight, Mapping[str, str]] = {
         "local-disks": "nothing, if you have shared storage; otherwise see docs/manual/local-disks.md",
         "nsm-hostnames": f"before you enable NFSv3, {_RESET_NSM}",
         "idle-client": "install hactl-clerk on that client, or evict it if it is switched off: docs/manual/clients.md",
-        "snapshot-protection": "run `hactl volume snapshot protect {what} --days 7`; writes then fail instead",
+        "snapshot-protection": "run `hactl volume snapshot protect {what} --adaptive`; writes then fail instead",
         "storage-pause": "if the array pauses for a controller failover, let I/O wait: docs/manual/storage.md#timeouts",
         "disk-in-use": "nothing, if this is intended; `hactl volume add` refuses the disk",
         "volume-busy": "upgrade hactl on that node, or run `fuser -vm /srv/VOLUME` there",
@@ -335,7 +335,7 @@ def _cloned_clients(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
 
 def _unprotected_snapshots(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
     for volume in volumes:
-        if volume.snapshot_schedule is not None and not volume.protect_days:
+        if volume.snapshot_schedule is not None and not (volume.protect_days or volume.adaptive_protection):
             says = f"a client that overwrites volume {volume.name} can displace its snapshots"
             yield _finding(Weight.NOTE, "snapshot-protection", filter(None, [volume.server]), says, volume.name)
 

@@ -21,6 +21,7 @@ from posixpath import basename, dirname, join, normpath
 from typing import NamedTuple
 
 from fs.kernel.threads._background import BackgroundThread
+from fs.kernel.words import split
 from fs.names._resolver import Resolver
 from fs.names.cache import REFRESH_S, RETRY_S, UNKNOWN_VALID_S
 from fs.nfs.exports import channel
@@ -70,7 +71,7 @@ class ExportResponder:
         self._served = ServedExports(table=table, nodes={})
         self._channels: dict[str, int] = {}
         self._names = names
-        self._read_only = False
+        self._read_only, self._stopped = False, frozenset[str]()
         self._caches: int | None = None
         """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
@@ -88,15 +89,17 @@ class ExportResponder:
         missing = (f"{node} is not exported: {why}" for node, why in self._tree.missing.copy().items())
         return next(missing, self._views.trouble if self._views else "")
 
-    def refuse_writes(self, refuse: bool) -> None:
-        """Makes all exports read-only, or ends that. May be called by any thread."""
-        if refuse != self._read_only:
-            self._read_only = refuse
+    def refuse_writes(self, everyone: bool, clients: frozenset[str] = frozenset()) -> None:
+        """Makes the exports read-only for everyone or for these addresses, or ends that. Any thread may call it."""
+        stopped = frozenset(map(channel.domain, clients))
+        if (everyone, stopped) != (self._read_only, self._stopped):
+            self._read_only, self._stopped = everyone, stopped
             if self._caches is not None:
-                self._background.soon(self._flush_replies)
+                self._background.soon(self._flush_replies)  # That thread may be writing an outdated reply.
+                self._flush("nfsd.export")
 
-    def _offered(self) -> ServedExports:
-        return replace(self._served, read_only=self._read_only)
+    def _offered(self, domain: str = "") -> ServedExports:
+        return replace(self._served, read_only=self._read_only or domain in self._stopped)
 
     def check(self, table: ExportTable) -> None:
         self._tree.check(table, self.table)
@@ -118,7 +121,7 @@ class ExportResponder:
             flush(channel.CACHES)
         for cache, line in channel.opening_lines(offered := self._offered(), peers):
             os.write(self._channels[cache], line)
-        if offered.read_only != self._read_only:  # Its flush may have preceded these entries.
+        if offered.read_only != self._read_only or self._stopped:  # Its flush may have preceded these entries.
             flush(channel.CACHES)
         for cache, fd in self._channels.items():
             self._background.watch(fd, partial(self._serve, cache, fd))
@@ -162,9 +165,9 @@ class ExportResponder:
             paths = _paths(self._served)
             if wanted in self.table.separate_shelves and dirname(wanted) in paths:
                 shelf = join(paths[dirname(wanted)], basename(wanted))
-                return channel.export_reply(name, shelf, self._offered(), facts)
+                return channel.export_reply(name, shelf, self._offered(name), facts)
             around = (paths.get(export.path, "") for export in self.table.around(wanted))
-            replies = (channel.export_reply(name, each, self._offered(), facts) for each in around)
+            replies = (channel.export_reply(name, each, self._offered(name), facts) for each in around)
             return next((reply for reply in replies if reply.rule), CacheReply((name, wanted)))
 
         def finish(reply: CacheReply, expiry: int) -> None:
@@ -245,7 +248,8 @@ class ExportResponder:
             self._write(cache, reply.line(expiry))
 
         if request:
-            self._decide(lambda facts: channel.answer(cache, request, self._offered(), facts), finish)
+            name = split(request)[0]
+            self._decide(lambda facts: channel.answer(cache, request, self._offered(name), facts), finish)
 
     def _decide(
         self, ask: Callable[[Facts], CacheReply], finish: Callable[[CacheReply, int], None], *, first: bool = True
