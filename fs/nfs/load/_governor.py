@@ -52,6 +52,7 @@ class Governor:
         """None while nfsd must be left alone."""
         self._waits = NullWaits()
         self._late = False
+        self._allowed_bytes: int | None = None
         self._hangs = HangWatch()
         self._ended: int | None = None
         """A lower bound of the requests that had ended at the last sample. nfsd counts a request when it begins."""
@@ -83,6 +84,11 @@ class Governor:
             _watched.discard(self._spec.name)
             if plan is not None and plan.limit is not None:
                 self._set_limit(None)
+
+    def limit_requests(self, size_bytes: int | None) -> None:
+        """Keeps the pool so small that its threads together write no more than this. Its minimum stays."""
+        self._allowed_bytes = size_bytes
+        JOBS.wake(self._job)
 
     def probed(self, wait_s: float | None) -> None:
         """Takes the time until nfsd answered the health check, or None if it has not answered yet."""
@@ -182,6 +188,7 @@ class Governor:
         unknown = max(0, threads - idle - blocked - running) if self._late and not idle else 0
         memory = {line.split(":")[0]: line.split()[1] for line in _libc.read_text(PROC / "meminfo").splitlines()}
         total, available = int(memory["MemTotal"]) << 10, int(memory["MemAvailable"]) << 10
+        block_bytes, allowed_bytes = self._server.block_bytes(), self._allowed_bytes
         return PoolSample(
             now_s=time.monotonic(),
             threads=threads,
@@ -189,7 +196,8 @@ class Governor:
             blocked=blocked + unknown,
             hangs=self.hangs,
             progress=self._io_done() + (sum(counters.data_bytes.values()) if counters else 0),
-            ceiling=pool.ceiling(total, available, self._server.block_bytes()),
+            ceiling=pool.ceiling(total, available, block_bytes),
+            allowed=pool.THREADS_MAX if allowed_bytes is None else allowed_bytes // max(block_bytes, 1),
         )
 
     def _counters(self) -> NfsCounters | None:

@@ -54,6 +54,8 @@ class PoolSample:
     progress: int
     """Changes whenever nfsd or the disk transfers data."""
     ceiling: int
+    allowed: int = THREADS_MAX
+    """The storage has room for the requests of only so many threads."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,8 +109,11 @@ class PoolPlan:
             stuck=now_s - flowing_s >= STUCK_AFTER_S,
             alert_until_s=now_s + ALERT_S if crowded or limited else self.alert_until_s,
         )
-        if crowded and sample.threads < sample.ceiling:
-            threads = min(2 * sample.threads, sample.ceiling)
+        allowed = max(self.minimum, sample.allowed)
+        if sample.threads > allowed and not sample.hangs and (moved or not sample.blocked):
+            return replace(plan, threads=allowed, window_s=now_s, peak=0, look_in_s=_SOON_S)
+        if crowded and sample.threads < min(sample.ceiling, allowed):
+            threads = min(2 * sample.threads, sample.ceiling, allowed)
             return replace(plan, threads=threads, window_s=now_s, peak=0, look_in_s=_SOON_S)
         plan = replace(plan, limit=self._limit(sample, moved))
         if now_s - self.window_s >= SHRINK_AFTER_S:
