@@ -26,8 +26,9 @@ from fs.health.faults import ServiceCheck
 from fs.kernel._host_settings import HOST
 from fs.kernel.threads._background import BackgroundThread
 from fs.model import GateMessages, GraceStatus, Interface, Mounted, VolumeSpec
-from fs.mount._file_system import FileSystem, ThinSnapshots
+from fs.mount._file_system import FileSystem, Served, ThinSnapshots
 from fs.nfs._server import RUN, NfsServer
+from fs.nfs._writers import bytes_written
 
 __all__ = ["SpaceWatch", "VolumeService"]
 
@@ -51,7 +52,15 @@ class VolumeService:
         """The owner of the gate replaces both; see `Served.cut_off` and `SnapshotViews.announce`."""
         if self.nfs.views is not None:
             self.nfs.views.announce = lambda: self.announce()
-        self.file_system.layer.on_shortage(self.nfs.exports.refuse_writes, lambda: self.cut_off())
+        served = Served(
+            self.file_system.path,
+            refuse_writes=self.nfs.exports.refuse_writes,
+            written=lambda: bytes_written(self.nfs.nfsd.control),
+            limit_requests=self.nfs.governor.limit_requests,
+            write_through=self.file_system.write_through,
+            cut_off=lambda: self.cut_off(),
+        )
+        self.file_system.layer.on_shortage(served)
         self.units = Units(spec.name)
         self.legacy_records = LegacyImport(self.file_system, self.nfs, self.address)
         self._inspector = Inspector(spec, self.file_system, self.nfs, self.address)

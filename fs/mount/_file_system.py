@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import logging
 import os
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
-from fs.errors import FsError
+from fs.errors import FsError, Tolerated
 from fs.kernel._io_stats import enable_io_stats, io_done, own_io
 from fs.kernel._tools import load_modules, run
 from fs.model import Mounted, VolumeSpec
@@ -27,13 +29,17 @@ from fs.mount.thin._devices import PoolDevices, prepare_host
 from fs.mount.thin._layer import NoLayer, ThinLayer
 from fs.mount.thin._offline import checked_layer, new_layer, read_pool
 from fs.mount.thin._snapshots import ThinSnapshots
+from fs.mount.thin.space._guard import Served
+from fs.rules.syntax import table_of
 from fs.stack import Stack
 
 __all__ = [
-    "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "DeviceWatch", "FileSystem", "MirrorDevice", "Snapshots",
-    "ThinSnapshots", "both_legs", "checked_layer", "connection_states", "md_superblock", "new_layer", "own_io",
-    "prepare_host", "read_pool", "udev_pauses",
+    "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "DeviceWatch", "FileSystem", "MirrorDevice", "Served",
+    "Snapshots", "ThinSnapshots", "both_legs", "checked_layer", "connection_states", "md_superblock", "new_layer",
+    "own_io", "prepare_host", "read_pool", "udev_pauses",
 ]  # fmt: skip
+
+_log = logging.getLogger(__name__)
 
 _GROW_WITHIN_S = 600.0
 BACKUP_JOBS = ("restic", "offsite")
@@ -86,9 +92,39 @@ class FileSystem(MountPoint):
         self.count_io()
         notes = self._assembly.assemble(), self.layer.activate()
         enable_io_stats(self.spec.name, [self.spec.device])
+        lacking = self._enable_quotas() if self.spec.pool_uuid and self.mounted() is Mounted.NO else ""
         mounted = self.mount(expect_clean=expect_clean)
+        self.risk = self.risk or lacking
+        if self.layer.has_restored:
+            self._fill_device()
         self.layer.limit_writes()
         return "; ".join(filter(None, (*notes, mounted)))
+
+    def _enable_quotas(self) -> str:
+        """A restored snapshot may be older than they are. Returns what is wrong if the volume must start without."""
+        spec, say = self.spec, partial(_log.info, "volume=%s %s", self.spec.name)
+        try:
+            if features := mount_options.features(spec.fstype, spec.mount_options):
+                checker = Checker(volume=spec.name, fstype=spec.fstype, device=spec.device, say=say)
+                checker.enable(features, lambda: None)
+        except FsError as error:
+            _log.error("volume=%s %s", spec.name, error)
+            return f"its quotas are off; run `hactl volume check {spec.name} --repair` while it is stopped"
+        return ""
+
+    def _fill_device(self) -> None:
+        """The volume may have grown since the snapshot."""
+        try:
+            self._grow_file_system()
+        except FsError as error:
+            _log.error("volume=%s keeps the size of its snapshot until `hactl volume grow`: %s", self.spec.name, error)
+
+    def _complete_restore(self) -> None:
+        if isinstance(self.snapshots, ThinSnapshots) and self.spec.exported:
+            exports = table_of(self.spec.clients, self.spec.exports).exports
+            directories = [f"/{self.export.name}{each.directory}".rstrip("/") for each in exports if each.directory]
+            with Tolerated(errno.ENOSPC, errno.EDQUOT, errno.EPERM):  # The export then reports that it is missing.
+                self.snapshots.copy_missing(self.path, directories)
 
     def counts_projects(self) -> bool:
         """Returns whether limits of projects can be switched on while it is mounted."""
@@ -121,8 +157,11 @@ class FileSystem(MountPoint):
         before = self.size_bytes()
         self._assembly.grow(kept_percent)
         self.layer.grow()
-        run(self.spec.name, superblock.FILE_SYSTEMS[self.spec.fstype].grow, self.spec.device, within_s=_GROW_WITHIN_S)
+        self._grow_file_system()
         return before, self.size_bytes()
+
+    def _grow_file_system(self) -> None:
+        run(self.spec.name, superblock.FILE_SYSTEMS[self.spec.fstype].grow, self.spec.device, within_s=_GROW_WITHIN_S)
 
     def settle(self) -> str:
         """Moves some data while LUNs join or leave. Returns the progress, or "" when it is done. A LUN that replaces no

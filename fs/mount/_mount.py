@@ -182,8 +182,12 @@ class MountPoint:
         self._start_flusher()
         self._journal.start()
         note = found.describe(_io_stats.bytes_read(self.spec.device) - before)
+        self._complete_restore()
         self._make_directories()
         return note + (self._report_unsafe_options() if found.stored_options else "")
+
+    def _complete_restore(self) -> None:
+        """Is called after each new mount, before missing directories get their default owner."""
 
     def _report_unsafe_options(self) -> str:
         """Reads the options back. A volume that an earlier hactl served with unsafe ones must stay in service."""
@@ -213,8 +217,7 @@ class MountPoint:
             self._make_directories()
 
     def _start_flusher(self) -> None:
-        found = self._find()
-        protected = self._protection.mount_sync and found is not None and "sync" in found.options
+        protected = self._protection.mount_sync and self._is_synchronous()
         if self._protection.flush_after and not protected:
             _flusher.start(self.spec.name, self._protection.flush_after, self._sync)
 
@@ -279,9 +282,18 @@ class MountPoint:
             with contextlib.suppress(OSError):  # That only costs time, and the flush must still follow.
                 self._remount(0)
 
-    def _remount(self, flags: int) -> None:
-        found = self._find()
-        kept = self._flags | (_libc.MS_SYNCHRONOUS if found is not None and "sync" in found.options else 0)
+    def write_through(self, wanted: bool) -> None:
+        """Makes each write wait for the disk, or ends that unless the exports need it. Any thread."""
+        wanted = wanted or self._protection.mount_sync
+        if self.mounted() is Mounted.OURS and not self.damaged() and wanted != self._is_synchronous():
+            self._remount(0, synchronous=wanted)
+
+    def _is_synchronous(self) -> bool:
+        return (found := self._find()) is not None and "sync" in found.options
+
+    def _remount(self, flags: int, *, synchronous: bool | None = None) -> None:
+        synchronous = self._is_synchronous() if synchronous is None else synchronous
+        kept = self._flags | (_libc.MS_SYNCHRONOUS if synchronous else 0)
         _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | kept | flags)
 
     def seal(self) -> bool:

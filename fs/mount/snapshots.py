@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 
 from fs.stack import kept_percent
 
@@ -49,10 +50,18 @@ class PoolUsage:
     protected: int = 0
     metadata_percent: int | None = None
     refuses_writes: bool = False
+    read_only_clients: tuple[str, ...] = ()
     is_exhausted: bool = False
+    problem: str = ""
     """Writes fail, because protected snapshots use the remaining space."""
     warning: str = ""
-    """Says that the space will soon run out, and what to do."""
+    """Says that the space will soon run out."""
+    history_warning: str = ""
+    """Says that the snapshots do not reach as far back as their schedule."""
+    step: str = ""
+    """Says how to make room, if snapshots matter for that."""
+    history_days: int | None = None
+    full_in_days: int | None = None
     files_bytes: int | None = None
     """What the files use while space is withheld for snapshots. XFS counts that space as used."""
 
@@ -133,5 +142,6 @@ def name_at(unix_s: float) -> str:
     return datetime.fromtimestamp(unix_s, UTC).strftime(_TIME)
 
 
+@lru_cache(4096)
 def made_unix_s(name: str) -> int:
     return int(datetime.strptime(name, _TIME).replace(tzinfo=UTC).timestamp())

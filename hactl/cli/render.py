@@ -100,12 +100,18 @@ def snapshot_summary(volume: VolumeStatus) -> str:
     parts = (
         f"{they_use} {pool.used_bytes / 2**30:.2f} GiB, and {pool.free_bytes / 2**30:.2f} GiB are free",
         f"{pool.protected} protected" if pool.protected else "",
+        "" if pool.history_days is None else f"{_days(pool.history_days)} of changes fit",
+        "" if pool.full_in_days is None else f"it will be full in {_days(pool.full_in_days)}",
         "" if pool.metadata_percent is None else f"the metadata is {pool.metadata_percent} % full",
         "" if volume.snapshot_age_s is None else f"the newest is {timedelta(seconds=volume.snapshot_age_s)} old",
         f"space last ran out on {utc(pool.evicted_unix_s)}" if pool.evicted_unix_s else "",
         "" if volume.snapshot_schedule else "there is no schedule",
     )
     return "; ".join(filter(None, parts))
+
+
+def _days(count: int) -> str:
+    return {0: "less than a day", 1: "1 day"}.get(count, f"{count} days" if count <= 365 else "more than a year")
 
 
 def utc(unix_s: int) -> str:

@@ -154,7 +154,11 @@ class PoolStatus(Payload):
     protected: int = 0
     metadata_percent: int | None = None
     refuses_writes: bool = False
+    read_only_clients: tuple[str, ...] = ()
     warning: str = ""
+    step: str = ""
+    history_days: int | None = None
+    full_in_days: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,6 +210,7 @@ class VolumeStatus(Payload):
     snapshot_age_s: int | None = None
     snapshot_schedule: str | None = None
     protect_days: int | None = None
+    adaptive_protection: bool = False
     label_format: int = 0
     snapshots: PoolStatus | None = None
     space: SpaceStatus | None = None

@@ -10,7 +10,7 @@ from functools import partial
 from typing import assert_never
 
 from fencing.errors import FencingError, some
-from fencing.label import ADOPTED, SINCE, UNPROTECTED
+from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, ADOPTED, SINCE, UNPROTECTED, Label
 from fs.address.links.parents import names_on
 from fs.errors import FsError
 from fs.model import PROTECT_DAYS_MAX, interfaces
@@ -31,11 +31,12 @@ from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
-from hactl.volume.upkeep.snapshots import measure, publish, trim
+from hactl.volume.upkeep.snapshots import measure, protect_by_default, publish, trim
 from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)
 
+_PROTECTIONS = frozenset((ADAPTIVE, *range(PROTECT_DAYS_MAX + 1)))
 STILL_RECLAIMING = "clients are still reclaiming after the last move: try again in a few seconds"
 
 
@@ -86,10 +87,12 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings,
     """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
     executor = volume.runtime.executor
     new = with_settings(volume.label, request)  # A refusal must not happen while the label is written.
-    if request.protect_days is not None and not (new.thin and 0 <= request.protect_days <= PROTECT_DAYS_MAX):
+    if (days := request.protect_days) is not None and not (new.thin and days in _PROTECTIONS):
         raise RequestRefused(
             f"protection needs the snapshot layer, and 0 to {PROTECT_DAYS_MAX} days. Nothing was changed"
         )
+    if days == ADAPTIVE and not volume.node.all_read_labels(ADAPTIVE_FORMAT):
+        raise RequestRefused(OLDER_RELEASE)
     if request.mount_options:
         await executor.on_service(lambda service: service.file_system.allow_options(request.mount_options or ()))
     await _refuse_cut_off(volume, request)
@@ -230,15 +233,17 @@ async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest)
 
 async def _keep_older_releases_out(volume: LocalVolume) -> None:
     """They would remove a held snapshot, so the label gets a format that they refuse BEFORE the first hold."""
+    await protect_by_default(volume)
     if volume.label.protect_days != UNPROTECTED:
         return
     if not volume.node.all_read_labels(SINCE["protect_days"]):
         why = "a node is unreachable or runs an older release, which does not know holds"
         raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
-    disk, executor = volume.storage.disk, volume.runtime.executor
-    volume.relabel(
-        await executor.on_disk(lambda: disk.note(lambda old: replace(old, protect_days=max(0, old.protect_days))))
-    )
+
+    def marked(label: Label) -> Label:
+        return replace(label, protect_days=0) if label.protect_days == UNPROTECTED else label
+
+    volume.relabel(await volume.runtime.executor.on_disk(lambda: volume.storage.disk.note(marked)))
 
 
 async def _note_snapshots(volume: LocalVolume, present: bool) -> None:

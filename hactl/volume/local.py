@@ -207,11 +207,11 @@ class LocalVolume:
 
     def _troubles(self, failure: str) -> dict[ProblemKind, str]:
         """Returns what is wrong with the served volume. An empty text means that nothing is."""
-        of_pool = kinds.VOLUME_FULL if self.pool and self.pool.is_exhausted else kinds.SNAPSHOTS_IMPAIRED
         impaired = "; ".join(filter(None, (failure, self.services, *self.failed_chores.values())))
         return {
             kinds.SERVICE_IMPAIRED: impaired,
-            of_pool: self.snapshot_trouble,
+            kinds.SNAPSHOTS_IMPAIRED: self.snapshot_trouble,
+            **({kinds.VOLUME_FULL: self.pool.problem} if self.pool and self.pool.problem else {}),
             kinds.FILE_SYSTEM_ERRORS: self._recorded_errors(),
         }
 
@@ -219,6 +219,8 @@ class LocalVolume:
         """Returns what `why` omits, because releases up to 0.4.1 did not report it."""
         is_explained = self.pool is not None and self.pool.is_exhausted
         found = shortage(self.usage) if self.usage and not is_explained else {}
+        if self.pool and self.pool.warning:
+            found.pop(kinds.VOLUME_ALMOST_FULL, None)
         failed = (f"its {job} backup {what}" for job, what in sorted(self.failed_backups.items()))
         return found | {kinds.BACKUP_FAILED: "; ".join(failed)}
 

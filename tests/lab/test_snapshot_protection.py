@@ -35,7 +35,7 @@ def booted(request, tmp_path_factory):
     )
     with served_lab(f"keep{kernel.replace('.', '')}", topology) as made:
         wait_until(lambda: names(made), "the first scheduled snapshot", every_s=1)
-        assert volume(made)["protect_days"] == 7
+        assert volume(made)["adaptive_protection"]
         snapshot(made, "schedule v1 none")
         yield made
         assert not any(kernel_failure(host.console()) for host in made.hosts.values())
@@ -105,15 +105,14 @@ def await_status(lab, pattern):
     return re.search(pattern, shown[-1])
 
 
-def follow_the_status(lab):
-    """Runs the commands that the status suggests for getting the old files back, and a check while they have stopped
-    the volume."""
-    stop, restore, start = await_status(lab, r"return to it with `(.*?)`, `(.*?)` and `(.*?)`").groups()
+def restore(lab, name):
+    """Gets the old files back, and checks the volume while it is stopped."""
+    await_status(lab, r"`hactl volume snapshot remove v1 \w+.*` frees \d+ MiB")
     node = server(lab)
     client(lab, "umount /mnt/v1")
-    node.sh(stop, timeout_s=120)
+    node.sh("hactl volume stop v1", timeout_s=120)
     assert "is clean" in node.sh("hactl volume check v1", timeout_s=300)
-    node.sh(f"echo y | {restore} && {start}", timeout_s=300)
+    node.sh(f"hactl volume snapshot restore v1 {name} --yes && hactl volume start v1", timeout_s=300)
     serve(lab, print)
 
 
@@ -127,7 +126,7 @@ def test_a_client_overwrites_a_well_filled_volume_three_times_with_a_failover_in
     for attempt in range(3):
         assert "Read-only file system" in write(lab, "{0..9}", mib)
         assert volume(lab)["epoch"] == epoch
-        await_status(lab, "it is read-only, because its protected snapshots")
+        await_status(lab, "it is (read-only|full), because its protected snapshots")
         assert (sums(lab, first), sums(lab, second)) == (before, changed)
         if attempt == 0:
             inject("kill", server(lab))
@@ -135,7 +134,7 @@ def test_a_client_overwrites_a_well_filled_volume_three_times_with_a_failover_in
         elif attempt == 1:
             lab.hosts["n3"].sh("hactl volume move v1", timeout_s=120)
         epoch = volume(lab)["epoch"]
-    follow_the_status(lab)
+    restore(lab, second)
     assert sums(lab) == changed
     lab.hosts["n3"].sh(await_status(lab, r"`(hactl volume snapshot remove v1 \w+)`")[1], timeout_s=120)
     await_writable(lab)
@@ -155,7 +154,7 @@ def test_copying_a_directory_back_does_not_remove_its_snapshot(lab, days):
     print(errors)
     assert "No space left" in errors and "Input/output" not in errors
     assert sums(lab, name) == before
-    follow_the_status(lab)
+    restore(lab, name)
     assert sums(lab) == before
 
 
@@ -193,7 +192,7 @@ def test_a_pool_that_fills_up_despite_read_only_exports_keeps_its_snapshots_and_
     serve(lab, print)
     assert (sums(lab, name), client(lab, "cat /mnt/v1/synced")) == (before, "acknowledged")
     await_service(lab, "inactive")
-    follow_the_status(lab)
+    restore(lab, name)
     assert sums(lab) == before
     snapshot(lab, f"remove v1 {names(lab)[-1]}")
     await_service(lab, "active")
@@ -236,10 +235,10 @@ def test_a_pool_that_fills_up_without_any_hactld_keeps_its_snapshots_and_synced_
     finally:
         on_all_nodes(lab, "systemctl start hactld")
     assert "Read-only file system" in await_client(lab)
-    await_status(lab, "it is read-only, because its protected snapshots")
+    await_status(lab, "it is (read-only|full), because its protected snapshots")
     serve(lab, print)
     assert (sums(lab, name), client(lab, "cat /mnt/v1/synced")) == (before, "acknowledged")
-    follow_the_status(lab)
+    restore(lab, name)
     assert sums(lab) == before
 
 
@@ -291,7 +290,7 @@ def test_only_a_snapshot_that_frees_space_is_removed_and_the_list_says_how_much(
     assert write(lab, "large", size * 6 // 10) == ""
     assert (names(lab), volume(lab)["epoch"]) == (older, epoch)
     await_status(lab, "snapshots were removed for lack of space")
-    assert "snapshot protect v1 --days 7" in lab.hosts["n3"].sh("hactl doctor", check=False, timeout_s=180)
+    assert "snapshot protect v1 --adaptive" in lab.hosts["n3"].sh("hactl doctor", check=False, timeout_s=180)
 
 
 @pytest.mark.only("6.1_")

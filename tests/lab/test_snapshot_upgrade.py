@@ -59,6 +59,5 @@ def test_both_releases_serve_the_pool_until_a_snapshot_is_held():
         contents.check()
         move(lab)
         contents.add()
-        assert volume(lab)["protect_days"] is None
+        wait_until(lambda: volume(lab)["adaptive_protection"], "the default protection", every_s=1)
         newer.sh(hold, timeout_s=60)
-        wait_until(lambda: volume(lab)["protect_days"] == 0, "the new label", every_s=1)

@@ -10,7 +10,9 @@ import { capitalized, card, date, duration, marked, note, prose, size, table, ti
 /** @import { View } from "./main.js" */
 
 /** @type {Record<string, string>} */
-const PROTECTIONS = { "in-use": "in use", read: "recently read", age: "still young" };
+const PROTECTIONS = {
+  "in-use": "in use", read: "recently read", age: "still young", recent: "recent", burst: "before a large change",
+};
 /** @type {Record<string, string>} */
 const BACKUPS = { restic: "restic backup", offsite: "off-site copy" };
 const NOT_SERVED = "This is known only while the volume is served.";

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from pathlib import Path
 
 from fs.errors import FsError
@@ -25,6 +24,9 @@ _log = logging.getLogger(__name__)
 class NoLayer:
     """The file system lies directly on the storage."""
 
+    has_restored = False
+    """The last activation has returned to a snapshot."""
+
     def prepare(self) -> None:
         pass
 
@@ -35,8 +37,8 @@ class NoLayer:
     def continue_io(self) -> None:
         """Releases the I/O that waits for an earlier hactld."""
 
-    def on_shortage(self, refuse_writes: Callable[[bool], None], cut_off: Callable[[], None]) -> None:
-        """Any thread will call these: to say whether the writes of clients must be refused, and before writes fail."""
+    def on_shortage(self, served: Served) -> None:
+        """Any thread will call its functions."""
 
     def limit_writes(self) -> None:
         """Is called after the mount, before anything can use it."""
@@ -46,6 +48,10 @@ class NoLayer:
 
     def has_failed(self) -> bool:
         """No disk I/O. Any thread."""
+        return False
+
+    def is_overfull(self) -> bool:
+        """Returns whether it has failed for lack of space. No disk I/O. Any thread."""
         return False
 
     def grow(self) -> None:
@@ -63,14 +69,15 @@ class ThinLayer(NoLayer):
         self._link = Path(mount.spec.device)
         self._served = Served(mount.path)
 
-    def on_shortage(self, refuse_writes: Callable[[bool], None], cut_off: Callable[[], None]) -> None:
-        self._served = Served(self._mount.path, refuse_writes, cut_off)
+    def on_shortage(self, served: Served) -> None:
+        self._served = served
 
     def prepare(self) -> None:
         prepare_host(self._devices.volume)
 
     def activate(self) -> str:
         """Only a mount shows that a pool is current. Any other pool may have cached metadata of an earlier epoch."""
+        self.has_restored = False
         if self._mount.mounted() is not Mounted.NO:
             self.continue_io()
             return ""
@@ -83,6 +90,7 @@ class ThinLayer(NoLayer):
         orders = self._mount.spec.snapshot_orders
         self._lead_to(pool.activate(orders))
         self._guard(pool)
+        self.has_restored = pool.restores
         if pool.restores:
             self._replay_journal()
         pool.carry_out(orders)
@@ -152,6 +160,9 @@ class ThinLayer(NoLayer):
 
     def has_failed(self) -> bool:
         return (pool := ACTIVE.get(self._devices.storage)) is not None and pool.failed
+
+    def is_overfull(self) -> bool:
+        return (guard := GUARDS.get(self._devices.storage)) is not None and guard.is_overfull
 
     def grow(self) -> None:
         if pool := ACTIVE.get(self._devices.storage):

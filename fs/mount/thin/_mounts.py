@@ -16,6 +16,7 @@ from fs.kernel import _device, _libc, mountinfo
 from fs.model import VolumeSpec
 from fs.mount import _dm
 from fs.mount._snapshots import Snapshots
+from fs.mount.thin import _directories
 from fs.mount.thin._pool import ACTIVE, ThinPool
 from fs.stack import Stack
 
@@ -65,6 +66,16 @@ class MountedSnapshots(Snapshots):
                 self._try_to_mount(name)
                 self._pool.watch_reads()  # A client is about to read it, which protects it.
             yield None if name in self._unmountable else self._home / name
+
+    def copy_missing(self, top: Path, directories: Iterable[str]) -> None:
+        """Takes their owners and permissions from the contents that the last restore has replaced."""
+        pool = ACTIVE.get(self._stack.device)
+        discarded = pool and [each.name for each in pool.catalog.snapshots if each.device in pool.notes.discarded]
+        for directory in directories:
+            if discarded and _directories.is_missing(top, directory):
+                with self.opened(discarded[-1]) as model:
+                    if model:
+                        _directories.copy_empty(model, top, directory)
 
     def _try_to_mount(self, name: str) -> None:
         try:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
+from itertools import compress
 
 from fs.errors import FsError, NotPossible, Tolerated
 from fs.kernel._host_settings import HOST
@@ -25,8 +26,8 @@ from fs.mount.mirror._bitmaps import read_direct, write_direct
 from fs.mount.thin._devices import PoolDevices
 from fs.mount.thin._readers import Readers
 from fs.mount.thin.catalog import (
-    BALLAST,
     CATALOG_BYTES,
+    FILLERS,
     REMOVE,
     RESTORE,
     Catalog,
@@ -70,7 +71,8 @@ class ThinPool:
         self._lock = threading.RLock()
         self._making: int | None = None
         self._restoring: Collection[str] = ()
-        self._stopped = self._filling = False
+        self._filling: int | None = None
+        self._stopped = False
 
     @classmethod
     def find(cls, devices: PoolDevices) -> ThinPool | None:
@@ -131,8 +133,9 @@ class ThinPool:
         pending = self.catalog.pending(orders)
         self._restoring = [order.name for order in pending if order.verb == RESTORE]
         self.remove([order.name for order in pending if order.verb == REMOVE and order.name not in self._restoring])
-        if writable and (devices.state() or PoolState()).free_blocks < self.ballast_blocks:
-            self.drop_ballast()
+        for place in reversed(range(len(FILLERS))) if writable else ():  # The journal's replay needs room.
+            if (devices.state() or PoolState()).free_blocks < min(self.fillers[place], max(self.fillers) // 8):
+                self.drop_filler(place)
         return devices.load_volume(layout, self.catalog.live, writable=writable)
 
     @property
@@ -188,10 +191,7 @@ class ThinPool:
             if locked is None:
                 locked = self.users.locked() if self.users else ()
             in_use = {*locked, *self._restoring, self.mounted()}
-            self.protections = {
-                snapshot.name: notes.reasons(snapshot, self.protect_days, in_use, now_s)
-                for snapshot in self.catalog.snapshots
-            }
+            self.protections = notes.protections(self.catalog, self.protect_days, in_use, now_s)
             return self.protections
 
     def watch_reads(self) -> None:
@@ -246,29 +246,36 @@ class ThinPool:
             self._change(lambda catalog: replace(catalog, evicted_unix_s=int(time.time())))
 
     @property
-    def ballast_blocks(self) -> int:
-        return self.notes.ballast_blocks if BALLAST in self.catalog.unlisted else 0
+    def fillers(self) -> tuple[int, ...]:
+        """The blocks of each of `FILLERS`."""
+        noted = zip(FILLERS, (self.notes.ballast_blocks, *self.notes.cushion_blocks), strict=True)
+        return tuple(blocks if device in self.catalog.unlisted else 0 for device, blocks in noted)
 
-    def add_ballast(self, blocks: int) -> None:
+    def grow_filler(self, place: int, blocks: int) -> None:
         """Its writes wait if the pool is full, so they are made without the lock."""
         try:
             with self._lock:
-                self._filling = True
-                if BALLAST not in self.catalog.unlisted:
-                    self.note(lambda notes: replace(notes, ballast_blocks=0))
-                    self._change(lambda catalog: replace(catalog, unlisted=(*catalog.unlisted, BALLAST)))
+                self._filling = device = FILLERS[place]
+                if device not in self.catalog.unlisted:
+                    self._note_filler(place, 0)
+                    self._change(lambda catalog: replace(catalog, unlisted=(*catalog.unlisted, device)))
                 with Tolerated(errno.EEXIST):
-                    self.devices.send(f"create_thin {BALLAST}")
-            self.devices.fill(self.catalog.layout, BALLAST, range(self.ballast_blocks, blocks))
-            self.note(lambda notes: replace(notes, ballast_blocks=blocks))
+                    self.devices.send(f"create_thin {device}")
+            self.devices.fill(self.catalog.layout, device, range(self.fillers[place], blocks))
+            self._note_filler(place, blocks)
         finally:
-            self._filling = False
+            self._filling = None
 
-    def drop_ballast(self) -> None:
+    def drop_filler(self, place: int) -> None:
         with self._lock:
-            if not self._filling:
-                self.note(lambda notes: replace(notes, ballast_blocks=0))
+            if self._filling != FILLERS[place]:
+                self._note_filler(place, 0)
                 self.delete_unlisted()
+
+    def _note_filler(self, place: int, blocks: int) -> None:
+        with self._lock:
+            ballast, *cushions = (blocks if other == place else old for other, old in enumerate(self.fillers))
+            self.note(lambda notes: replace(notes, ballast_blocks=ballast, cushion_blocks=tuple(cushions)))
 
     def _device_number(self, name: str) -> int:
         if name not in self.catalog.devices:
@@ -322,7 +329,7 @@ class ThinPool:
     def delete_unlisted(self) -> None:
         """One device that cannot be deleted does not keep the others."""
         with self._lock:
-            kept, errors = {self._making, BALLAST if self._filling or self.ballast_blocks else None}, []
+            kept, errors = {self._making, self._filling, *compress(FILLERS, self.fillers)}, []
             for device in () if self.failed else sorted(set(self.catalog.unlisted).difference(kept)):
                 try:
                     self.devices.drop_snapshots(device)

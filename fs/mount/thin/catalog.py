@@ -25,7 +25,9 @@ CATALOG_BYTES = BLOCK_BYTES_MIN
 RESTORE, REMOVE = "restore", "remove"
 _MARKER = re.compile(rb"HACTL-THIN 1 ([0-9]{1,19})\n")
 BALLAST = (1 << 24) - 1
-"""This thin device of `space/rules.py` is always `unlisted`, so a release that does not know it deletes it."""
+FILLERS = (BALLAST, BALLAST - 1, BALLAST - 2)
+"""The ballast and the two cushions of `space/rules.py`. These thin devices are always `unlisted`, so a release that
+does not know them deletes them."""
 
 
 def marker(layout: PoolLayout) -> bytes:
@@ -143,12 +145,14 @@ class Catalog:
         return tuple(order.stored for order in (*kept, SnapshotOrder(number, verb, name)))
 
     def after(self, order: SnapshotOrder, unix_s: float) -> Catalog:
-        """A restore makes the last device the live one. The previous contents remain as a snapshot."""
+        """A restore makes the last device the live one. The previous contents remain as a snapshot. The next
+        scheduled one is due at once, because a change is measured against the newest snapshot."""
         done = replace(self, last_order=order.number)
         if order.verb == REMOVE:
             return done.without([order.name])
         previous = ThinSnapshot(self.new_name(unix_s), self.live)
-        return replace(done.forgetting(self.last_device), live=self.last_device).listing(previous, unix_s)
+        restored = replace(done.forgetting(self.last_device), live=self.last_device, scheduled_unix_s=0)
+        return restored.listing(previous, unix_s)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

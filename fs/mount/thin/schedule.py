@@ -59,17 +59,27 @@ class SnapshotSchedule:
         """Returns the longest time between two snapshots, or None if there is no schedule."""
         return min((_LENGTHS_S[period] for period in self.counts), default=None)
 
+    @property
+    def reach_s(self) -> int:
+        """Returns the age at which the oldest snapshot expires."""
+        return max((count * _LENGTHS_S[period] for period, count in self.counts.items()), default=0)
+
     def is_due(self, last_unix_s: int, now_unix_s: int) -> bool:
         last = last_unix_s if last_unix_s < now_unix_s + _SKEW_S else 0
         return any(_PERIODS[period](now_unix_s) > _PERIODS[period](last) for period in self.counts)
 
-    def expired(self, names: Iterable[str]) -> list[str]:
+    def expired(self, names: Iterable[str], resting_unix_s: int = 0) -> list[str]:
         """Takes the scheduled snapshots in the order of their creation. Each period keeps its first one. Only periods
-        with a snapshot count, so neither an outage nor a wrong clock makes them all expire."""
+        with a snapshot count, so neither an outage nor a wrong clock makes them all expire.
+
+        While the schedule rests, the shortest of several periods expires by the clock, except for its newest one."""
         times, kept = {name: made_unix_s(name) for name in names}, set[str]()
         for period, count in self.counts.items():
             first: dict[int, str] = {}
             for name, unix_s in times.items():
                 first.setdefault(_PERIODS[period](unix_s), name)
-            kept.update(list(first.values())[-count:])
+            last = list(first.values())[-count:]
+            if len(self.counts) > 1 and _LENGTHS_S[period] == self.interval_s:
+                last[:-1] = (name for name in last[:-1] if resting_unix_s - times[name] < count * _LENGTHS_S[period])
+            kept.update(last)
         return [name for name in times if name not in kept] if self.counts else []

@@ -10,7 +10,7 @@ from typing import TypedDict, Unpack
 
 import click
 
-from fencing.label import MIRROR, SINCE, UNPROTECTED, VolumeSettings
+from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, MIRROR, SINCE, UNPROTECTED, VolumeSettings
 from fs.mount.superblock import FILE_SYSTEMS
 from fs.mount.thin import protection, schedule
 from fs.stack import KINDS
@@ -273,8 +273,13 @@ def first_protect_days() -> int:
     """A volume that gets snapshots during a rolling upgrade must stay usable by the nodes of the older release."""
     nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
     if behind := [node.name for node in nodes if node.label_format < SINCE["protect_days"]]:
-        warn(f"{', '.join(behind)} cannot protect snapshots; run `hactl volume snapshot protect` after the upgrade")
-    return UNPROTECTED if behind else protection.DEFAULT_DAYS
+        warn(f"{', '.join(behind)}: unreachable or too old; until that changes, the snapshots are not protected")
+        return UNPROTECTED
+    if behind := [node.name for node in nodes if node.label_format < ADAPTIVE_FORMAT]:
+        fixed = f"the snapshots are protected for {protection.DEFAULT_DAYS} days"
+        warn(f"{', '.join(behind)}: too old, so {fixed}; later run `hactl volume snapshot protect --adaptive`")
+        return protection.DEFAULT_DAYS
+    return ADAPTIVE
 
 
 def refuse_known(name: str, reuse: bool) -> None:

@@ -391,7 +391,7 @@ SNAPSHOTS_IMPAIRED = ProblemKind(
 SNAPSHOT_SPACE_LOW = ProblemKind(
     "snapshot-space-low",
     _WARNING,
-    "Snapshots will soon be removed, or writes will soon fail, for lack of space or metadata.",
+    "Writes will fail, or snapshots without protection will be removed, for lack of space or metadata.",
     "see `hactl volume snapshot list {volume}` for what each snapshot would free",
     "manual/snapshots.md#when-space-runs-out",
     advisory=True,
@@ -399,8 +399,8 @@ SNAPSHOT_SPACE_LOW = ProblemKind(
 SNAPSHOTS_EVICTED = ProblemKind(
     "snapshots-evicted",
     _WARNING,
-    "Snapshots were removed for lack of space in the last 24 hours.",
-    "find out which client changes so much data; `hactl volume snapshot protect {volume} --days DAYS` keeps them",
+    "Lack of space makes the history of snapshots shorter than its schedule, or will do so within a day.",
+    "to keep more of them, enlarge its disks and run `hactl volume grow {volume}`",
     "HactlSnapshotsEvicted",
     advisory=True,
 )

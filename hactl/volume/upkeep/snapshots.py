@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from dataclasses import replace
 
+from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, UNPROTECTED, Label
 from fs._service import VolumeService
 from fs.mount._file_system import ThinSnapshots
 from fs.mount.thin.schedule import SnapshotSchedule
@@ -23,14 +25,26 @@ async def tend_snapshots(volume: LocalVolume) -> None:
 
     if (own := await thin_snapshots(volume)) is None:
         return
-    await _pause_services(volume, await step(volume, lambda _: own.follow(volume.label.protect_days)))
+    await protect_by_default(volume)
+    await _pause_services(volume, await step(volume, lambda _: own.follow(volume.label.protect_days, schedule)))
+    await step(volume, lambda _: own.expire(now_s()))
     await publish(volume, own)
-    is_due = await step(volume, lambda _: own.is_due(schedule, now_s()))
+    is_due = await step(volume, lambda _: own.is_due(now_s()))
     if is_due or await step(volume, lambda _: own.needs_trim()):
         await trim(volume, own)
     if is_due:
-        await step(volume, lambda _: own.make_scheduled(schedule, now_s()))
+        await step(volume, lambda _: own.make_scheduled(now_s()))
         await publish(volume, own)
+
+
+async def protect_by_default(volume: LocalVolume) -> None:
+    """A volume without a setting gets the default as soon as every node can read it."""
+
+    def protected(label: Label) -> Label:
+        return replace(label, protect_days=ADAPTIVE) if label.protect_days == UNPROTECTED else label
+
+    if volume.label.protect_days == UNPROTECTED and volume.node.all_read_labels(ADAPTIVE_FORMAT):
+        volume.relabel(await volume.runtime.executor.on_disk(lambda: volume.storage.disk.note(protected)))
 
 
 async def publish(volume: LocalVolume, own: ThinSnapshots) -> None:

@@ -11,23 +11,30 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
 from fs.kernel.threads._periodic import JOBS
+from fs.mount.snapshots import made_unix_s
 from fs.mount.thin._pool import ThinPool
-from fs.mount.thin.catalog import PoolState
+from fs.mount.thin.catalog import Catalog, PoolState
+from fs.mount.thin.changes import HOUR_S, Counted
+from fs.mount.thin.protection import ADAPTIVE
 from fs.mount.thin.space import _allowance
 from fs.mount.thin.space._allowance import Allowance
 from fs.mount.thin.space._metadata import ReaderFailed
-from fs.mount.thin.space.rules import Sharing, Space, reserve_blocks
+from fs.mount.thin.space.blame import Blame
+from fs.mount.thin.space.rules import Sharing, Space, lost_after, reserve_blocks
 
 _log = logging.getLogger(__name__)
 
-POLL_S = 0.25
+POLL_S, _HURRIED_POLL_S = 0.25, 0.025
+_BLAME_EVERY_S, _TIGHT_S = 2.0, 600.0
+"""A pool counts as tight for that long after its cache made it so, because writing through empties the cache."""
+_PAGE_BYTES = 4096
 GUARDS: dict[str, SpaceGuard] = {}
 """The guards of the active pools, by their storage."""
 _CHECK_EVERY_S, _PROTECTIONS_S = 86400, 2.0
@@ -44,7 +51,14 @@ class Served:
     """The volume that is, or will be, mounted on a pool."""
 
     path: Path
-    refuse_writes: Callable[[bool], None] = lambda _: None
+    refuse_writes: Callable[[bool, frozenset[str]], None] = lambda everyone, clients: None
+    """Returns when nfsd accepts no further write of everyone, or of the clients with these addresses."""
+    written: Callable[[], Mapping[str, int]] = dict
+    """Returns the bytes that each client has written."""
+    limit_requests: Callable[[int | None], None] = lambda size_bytes: None
+    """Limits how much nfsd accepts at a time."""
+    write_through: Callable[[bool], None] = lambda wanted: None
+    """Makes each write wait for the disk, or ends that."""
     cut_off: Callable[[], None] = lambda: None
     """Returns when no reply can reach a client any more, or raises OSError."""
 
@@ -55,6 +69,9 @@ class SpaceGuard:
         self.space = Space(layout=pool.catalog.layout, state=PoolState(), held=0)
         self.allowance = Allowance()
         self.refusing = False
+        self.stopped = frozenset[str]()
+        """The clients that can only read, because they use up the space."""
+        self.is_tight = self.is_overfull = False
         self.reclaiming = True
         """The volume's grace period may still be running."""
         self.trimmed_s = -math.inf
@@ -71,6 +88,9 @@ class SpaceGuard:
         self._reading: threading.Thread | None = None
         self._failing: set[str] = set()
         self._protections_s, self._free_blocks = -math.inf, 0
+        self._blame, self._blamed_s, self._blamed_free = Blame(), -math.inf, 0
+        self._hurried_until_s = self._tight_until_s = -math.inf
+        self._applied: tuple[Served, bool] | None = None
 
     def start(self) -> None:
         """Must be called BEFORE the file system is written, because even its journal replay needs new blocks."""
@@ -94,7 +114,7 @@ class SpaceGuard:
             if name not in self._failing:
                 _log.error("volume=%s cannot manage the space of its snapshots: %s", self.pool.devices.volume, error)
             self._failing.add(name)
-        return POLL_S
+        return _HURRIED_POLL_S if name == "evict" and time.monotonic() < self._hurried_until_s else POLL_S
 
     @property
     def wants_trim(self) -> bool:
@@ -108,10 +128,14 @@ class SpaceGuard:
         if not state.works:
             pool.failed = True
         own = pool.devices.volume_blocks(catalog.layout)  # It is unknown during a freeze, which may need space.
+        ballast, *cushions = fillers = pool.fillers
         self.space = Space(
             layout=catalog.layout,
             state=state,
-            held=self.space.held if own is None else max(0, state.used_blocks - own - pool.ballast_blocks),
+            held=self.space.held if own is None else max(0, state.used_blocks - own - sum(fillers)),
+            own=self.space.own if own is None else own,
+            ballast=ballast,
+            cushions=tuple(cushions),
             live=catalog.live,
             listed=tuple(catalog.devices.values()),
             unprotected=tuple(device for name, device in catalog.devices.items() if pool.protections.get(name) == ()),
@@ -139,21 +163,35 @@ class SpaceGuard:
             space = self.look(commit=True)
         if space is None or pool.failed:
             return
+        self._assign_blame(space, now_s)
         severity = space.is_low + space.is_urgent + space.state.is_full
         if severity > self._severity:
             self._low_s = now_s
         self._severity, self._full_s = severity, min(self._full_s, now_s) if space.state.is_full else math.inf
-        if pool.ballast_blocks and not space.protects:
-            self._delete(pool.drop_ballast)
+        if any(pool.fillers) and not space.protects:
+            self._drop_last_filler()
         elif space.is_low:
             self._relieve(space, now_s)
         else:
             self._refuse(False)
             self._read_if_due(space)
 
+    def _assign_blame(self, space: Space, now_s: float) -> None:
+        used, self._blamed_free = max(0, self._blamed_free - space.free), space.free
+        if self.served and (self.is_tight or space.is_low) and (used or now_s - self._blamed_s >= _BLAME_EVERY_S):
+            self._blame, self._blamed_s = self._blame.after(self.served.written(), used, space.reserve), now_s
+        if self.is_tight and 8 * used > space.state.free_blocks:
+            self._hurried_until_s = now_s + 2 * POLL_S
+
+    def _drop_last_filler(self) -> None:
+        place = max(place for place, blocks in enumerate(self.pool.fillers) if blocks)
+        self._delete(partial(self.pool.drop_filler, place))
+
     def _relieve(self, space: Space, now_s: float) -> None:
         counted = space.is_counted or self._counted_s >= self._low_s
         victims = space.unprotected[:1] if self._uncountable and counted else space.victims(counted=counted)
+        if not counted and self.pool.protect_days == ADAPTIVE:  # The count may find a burst that protects them.
+            victims = ()
         if space.state.metadata_snapshot is not None and (victims or (counted and space.state.is_full)):
             self.pool.metadata.cancel()  # It keeps blocks from becoming free.
         elif victims:
@@ -164,11 +202,15 @@ class SpaceGuard:
             self._read(self._count)
         else:
             self._refuse_if_needed(space)
-            if now_s - self._full_s >= (_FULL_S if self.refusing else _FULL_UNEXPLAINED_S):
+            has_spare = any(space.cushions) or (space.ballast and not self.allowance.size)  # It is being mounted.
+            if space.state.is_full and has_spare and (self.refusing or self.stopped):
+                self._drop_last_filler()
+                self._full_s = math.inf
+            elif now_s - self._full_s >= (_FULL_S if self.refusing else _FULL_UNEXPLAINED_S):
                 _log.error("volume=%s its snapshot pool is full, and no snapshot may go", self.pool.devices.volume)
                 if not self.refusing:
                     self.pool.note(lambda notes: replace(notes, damaged=True))
-                self.pool.failed = True
+                self.is_overfull = self.pool.failed = True
             elif not space.is_counted and now_s >= self._count_again_s:
                 self._low_s = now_s
             elif not space.state.is_full:
@@ -177,20 +219,30 @@ class SpaceGuard:
     def _refuse_if_needed(self, space: Space) -> None:
         """No snapshot can be removed."""
         is_blocked = space.protects or bool(self.error) or self.pool.notes.damaged
-        self._refuse(is_blocked and space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming))
+        stopped = frozenset[str]()
+        if is_blocked and space.must_stop_writers(stopping=bool(self.stopped)):
+            stopped = self.stopped | self._blame.culprits(space.reserve // 8)
+        is_unexplained = space.state.is_full and not stopped
+        refuse = is_unexplained or space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming)
+        self._refuse(is_blocked and refuse, stopped)
 
     def _refuse_if_certain(self, space: Space) -> None:
-        """Other threads than the evictor decide only what needs no count."""
-        if space.is_counted and not space.victims(counted=True):
+        """Other threads than the evictor decide only what needs no count. An earlier primary may have refused writes
+        and used up the cushions, and then none must be accepted meanwhile."""
+        was_refusing = bool(self.pool.notes.changes.refusals) and not any(space.cushions)
+        if (space.is_counted or was_refusing) and not space.victims(counted=True):
             self._refuse_if_needed(space)
 
-    def _refuse(self, refuse: bool) -> None:
-        if refuse != self.refusing:
+    def _refuse(self, refuse: bool, stopped: frozenset[str] = frozenset()) -> None:
+        volume = self.pool.devices.volume
+        if refuse != self.refusing or (self.stopped and not stopped and not refuse):
             news = "are refused, because its snapshots need the space" if refuse else "are accepted again"
-            _log.warning("volume=%s writes %s", self.pool.devices.volume, news)
-        self.refusing = refuse
+            _log.warning("volume=%s writes %s", volume, news)
+        for client in sorted(stopped - self.stopped):
+            _log.warning("volume=%s client=%s can only read, because its writes use up the space", volume, client)
+        self.refusing, self.stopped = refuse, stopped
         if self.served:
-            self.served.refuse_writes(refuse)
+            self.served.refuse_writes(refuse, stopped)
 
     def _delete(self, action: Callable[[], None]) -> None:
         """A deletion that damaged metadata keeps from succeeding must not stop the other steps."""
@@ -207,10 +259,21 @@ class SpaceGuard:
         is_new = not set(space.listed) <= set(self._sharing.devices if self._sharing else ())
         if self._suspect or abs(time.time() - self.pool.notes.checked_unix_s) >= _CHECK_EVERY_S:
             self._read(self._check)
-        elif space.protects and (space.unprotected or self.is_short):
-            has_changed = abs(space.held - self._counted_blocks()) > reserve_blocks(space.layout) // 4
-            if is_new or (has_changed and (self.is_short or not space.is_counted)):
-                self._read(self._count)
+        elif is_new or self._is_outdated(space):
+            self._read(self._count)
+
+    def _is_outdated(self, space: Space) -> bool:
+        changed = abs(space.held - self._counted_blocks())
+        if space.listed and changed and time.monotonic() - self._counted_s >= HOUR_S:
+            return True
+        matters = self.is_short or (space.protects and not space.is_counted)
+        return matters and changed > reserve_blocks(space.layout) // 4
+
+    @property
+    def is_measured(self) -> bool:
+        """Returns whether the change before the newest snapshot is known, as far as it can be."""
+        newest = tuple(self.pool.catalog.devices.values())[-1:]
+        return self._uncountable or not newest or self.pool.notes.changes.open_device in newest
 
     def _counted_blocks(self) -> int:
         listed = set(self.space.listed)
@@ -249,15 +312,23 @@ class SpaceGuard:
 
     def _count(self) -> None:
         """It may take minutes. If it cannot be done, the oldest snapshots are removed first."""
-        began_s = time.monotonic()
+        began_s, catalog = time.monotonic(), self.pool.catalog
         try:
-            self._sharing = self.pool.metadata.count(self.pool.catalog)
+            sharing = self.pool.metadata.count(catalog)
+            self._note_changes(catalog, sharing)
         except OSError as error:
             if not self.pool.metadata.was_cancelled:
                 self._suspect |= isinstance(error, ReaderFailed) and not self._uncountable
                 self._uncountable, self._counted_s = True, began_s
             raise
-        self._uncountable, self._counted_s = False, began_s
+        self._sharing, self._uncountable, self._counted_s = sharing, False, began_s
+
+    def _note_changes(self, catalog: Catalog, sharing: Sharing) -> None:
+        """A burst must be stored BEFORE the count is used to remove a snapshot."""
+        lost, own, now_s = lost_after(sharing.data, sharing.devices), self.space.own, int(time.time())
+        counted = [Counted(device, made_unix_s(name), lost[device]) for name, device in catalog.devices.items()]
+        self.pool.note(lambda notes: replace(notes, changes=notes.changes.after_count(counted, own, now_s)))
+        self.pool.update_protections()
 
     def _check(self) -> None:
         try:
@@ -275,19 +346,29 @@ class SpaceGuard:
                 self._limit()
                 self._refuse_if_certain(space)
 
-    def _limit(self) -> int:
-        """Gives the file system its allowance. Returns the pool blocks that its cached writes may need."""
-        space, device = self.space, self.pool.devices.path("volume")
+    def _limit(self) -> None:
+        """Gives the file system its allowance, and keeps writes out of its cache while they might not fit."""
+        space, device, now_s = self.space, self.pool.devices.path("volume"), time.monotonic()
         if self.served is None or not device or self.pool.failed:
-            return 0
-        size = space.layout.block_bytes
-        pending = _allowance.unwritten_bytes(device) // size if space.protects else 0
+            return
+        size, unwritten = space.layout.block_bytes, _allowance.unwritten_bytes(device) if space.protects else 0
 
         def withheld(unused_bytes: int) -> int:
-            return space.withheld(unused_bytes // size, pending, self.pool.ballast_blocks) * size
+            return space.withheld(unused_bytes // size, unwritten // size) * size
 
+        is_tight = space.is_tight(0, was_tight=self.is_tight)
+        if not is_tight and space.is_tight(unwritten // _PAGE_BYTES, was_tight=False):
+            self._tight_until_s = now_s + _TIGHT_S
+        is_tight = is_tight or (space.protects and now_s < self._tight_until_s)
+        if is_tight != self.is_tight:
+            news = "go straight to the disk, because little space is left" if is_tight else "are cached again"
+            _log.info("volume=%s writes %s", self.pool.devices.volume, news)
+        self.is_tight = is_tight
         self.allowance = _allowance.limit(self.served.path, device, self.pool.catalog.fstype, withheld) or Allowance()
-        return pending
+        if self.allowance.size and self._applied != (self.served, is_tight):
+            self.served.limit_requests(space.in_flight_bytes if is_tight else None)
+            self.served.write_through(is_tight)
+            self._applied = self.served, is_tight
 
     def _notice_readers(self) -> None:
         """A copy out of a snapshot protects it. The limit must then apply before the copy has filled the cache."""
@@ -299,16 +380,17 @@ class SpaceGuard:
             self.look()
 
     def _limit_writers(self) -> None:
-        """If the cached writes may not fit, a freeze stops new ones until it is known what those need."""
         if self.space.listed and not self.space.protects:
             self._notice_readers()
-        if not (self.space.protects or self.allowance.withheld) or (space := self.look()) is None:
+        if not (self.space.protects or self.allowance.withheld or self.is_tight) or (space := self.look()) is None:
             return
-        pending = self._limit()
-        may_not_fit = pending > space.reserve // 8 and space.state.free_blocks - pending < space.reserve // 2
-        if may_not_fit and not self.refusing:
-            with self.pool.devices.frozen():
-                if space := self.look():
-                    self._refuse_if_certain(space)
-        elif not self.reclaiming and (wanted := space.ballast(self.pool.ballast_blocks)) > self.pool.ballast_blocks:
-            self.pool.add_ballast(wanted)
+        self._limit()
+        if not self.reclaiming:
+            self.grow_fillers(space)
+
+    def grow_fillers(self, space: Space) -> None:
+        """Each call makes one of them. A small gain is not worth the writes."""
+        for place, blocks in enumerate(self.pool.fillers):
+            if 8 * blocks < 7 * space.wanted_filler and space.wanted_filler - blocks < space.state.free_blocks:
+                self.pool.grow_filler(place, space.wanted_filler)
+                return

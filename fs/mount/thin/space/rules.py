@@ -5,9 +5,15 @@ The steps follow each other as the free space falls:
 1. The file system is trimmed.
 2. Unprotected snapshots are removed, if that frees a useful amount.
 3. The file system gets no more new blocks than the pool has above its *reserve*, so clients see ENOSPC.
-4. Overwrites need new blocks too. When they have used half of the reserve, the exports become read-only.
-5. If the pool fills up all the same, it is given up as in a crash. The next primary deletes the *ballast*, a thin
+4. Overwrites need new blocks too. The clients that use up the reserve can then only read.
+5. When little of the reserve is left, all exports become read-only.
+6. If the pool fills up all the same, it is given up as in a crash. The next primary deletes the *ballast*, a thin
    device that only occupies space, and so has room to replay the journal.
+
+A client can write the whole reserve between two looks at the pool. Two more such devices, the *cushions*, therefore
+occupy a part of it, so the kernel makes the writes wait while there is still room. Each is deleted after one of the
+steps 4 and 5, for the requests that nfsd has already accepted. While a pool *is tight*, nothing else may be on its way:
+the file system writes through its cache, and nfsd has no more threads than a cushion has room for.
 
 A pool is never overcommitted, so the second step always suffices unless snapshots are protected.
 """
@@ -22,7 +28,9 @@ from fs.mount.thin.layout import PoolLayout, length, slack_blocks
 
 METADATA_WARNING, METADATA_LOW, METADATA_RESUME, METADATA_REFUSE = 60, 70, 80, 85
 """These are percentages. A pool whose metadata is full cannot even delete a snapshot."""
-_RESERVE_BYTES_MIN, _RESERVE_BYTES_MAX, _BALLAST_BYTES_MAX = 32 << 20, 32 << 30, 256 << 20
+_RESERVE_BYTES_MIN, _RESERVE_BYTES_MAX, _BALLAST_BYTES_MAX = 64 << 20, 32 << 30, 256 << 20
+_BURST_BLOCKS = 1 << 16
+"""Scattered writes need a block each, and a fast server accepts so many before their effect has been noticed."""
 _METADATA_BLOCK_BYTES = 4096
 _MAPPING_BYTES_MAX = 49
 """A mapping has 16 bytes, and the kernel keeps the nodes of its tree at least a third full."""
@@ -57,13 +65,13 @@ def cheapest(groups: Groups, candidates: Sequence[int], listed: Collection[int],
     return chosen
 
 
-def before_largest_change(groups: Groups, listed: Sequence[int]) -> int | None:
-    """Returns the snapshot after which the most data was overwritten or deleted."""
+def lost_after(groups: Groups, listed: Sequence[int]) -> dict[int, int]:
+    """Returns how much was overwritten or deleted between each snapshot and the next one."""
     lost = dict.fromkeys(listed, 0)
     for group, count in groups.items():
         if owners := [device for device in listed if device in group]:
             lost[owners[-1]] += count
-    return max(lost, key=lost.__getitem__, default=None)
+    return lost
 
 
 def reserve_blocks(layout: PoolLayout) -> int:
@@ -83,6 +91,18 @@ class Space:
     sharing: Sharing | None = None
     root_blocks: int = 0
     """The file system keeps this number of free blocks from users other than root."""
+    own: int = 0
+    """The blocks of the file system."""
+    ballast: int = 0
+    cushions: tuple[int, ...] = (0, 0)
+
+    @property
+    def free(self) -> int:
+        return self.state.free_blocks + sum(self.cushions)
+
+    @property
+    def removable(self) -> int:
+        return frees(self.sharing.data, self.unprotected, self.listed) if self.sharing else 0
 
     @property
     def protects(self) -> bool:
@@ -97,7 +117,7 @@ class Space:
     @property
     def shortfall(self) -> int:
         """Unprotected snapshots must go before any user sees ENOSPC."""
-        return self.reserve + self.root_blocks * self.protects - self.state.free_blocks
+        return self.reserve + self.root_blocks * self.protects - self.free
 
     @property
     def is_low(self) -> bool:
@@ -105,15 +125,37 @@ class Space:
 
     @property
     def is_urgent(self) -> bool:
-        return self.must_refuse(refusing=False, reclaiming=False)
+        return self.must_stop_writers(stopping=False) or self.state.metadata_percent >= METADATA_REFUSE
+
+    def _filler_blocks(self, reserve: int) -> int:
+        return min(reserve // 4, _BALLAST_BYTES_MAX // self.layout.block_bytes)
+
+    def must_stop_writers(self, *, stopping: bool) -> bool:
+        """Applies to the clients that use up the space, if no snapshot can be removed."""
+        least = self.reserve // 2 + self._filler_blocks(self.reserve) + stopping * self.reserve // 8
+        return self.state.is_full or self.free < least
 
     def must_refuse(self, *, refusing: bool, reclaiming: bool) -> bool:
-        """Applies if no snapshot can be removed. A read-only export also refuses to reclaim a file that is open for
-        writing, and its locks, so the limit is lower during a grace period."""
-        quarters = 1 if reclaiming else 3 if refusing else 2
+        """Applies to all clients, if no snapshot can be removed. A read-only export also refuses to reclaim a file that
+        is open for writing, and its locks, so a grace period goes on for as long as a cushion can end it safely."""
         metadata = METADATA_REFUSE + 5 if reclaiming else METADATA_RESUME if refusing else METADATA_REFUSE
-        few_blocks = self.state.free_blocks < self.reserve * quarters // 4
-        return self.state.is_full or few_blocks or self.state.metadata_percent >= metadata
+        cushions, filler = sum(map(bool, self.cushions)), self._filler_blocks(self.reserve)
+        if self.state.metadata_percent >= metadata or (self.state.is_full and cushions < 2):
+            return True
+        if not cushions:
+            return self.must_stop_writers(stopping=refusing)
+        least = max(self.reserve // 4, filler + self.reserve // 16) + refusing * self.reserve // 8
+        return not reclaiming and self.free < least
+
+    def is_tight(self, unwritten_pages: int, *, was_tight: bool) -> bool:
+        """Returns whether overwrites could fill the pool before they are noticed. Each page may need a block."""
+        demand = min(self.own, unwritten_pages + _BURST_BLOCKS) + was_tight * self.reserve
+        return self.protects and demand > self.free + self.removable - self.reserve
+
+    @property
+    def in_flight_bytes(self) -> int:
+        """How much nfsd may accept at a time while the pool is tight."""
+        return self._filler_blocks(reserve_blocks(self.layout)) * self.layout.block_bytes // 2
 
     @property
     def is_counted(self) -> bool:
@@ -141,16 +183,17 @@ class Space:
                 return cheapest(groups, self.unprotected, self.listed, wanted)
         return ()
 
-    def withheld(self, unused: int, pending: int, ballast: int) -> int:
+    def withheld(self, unused: int, pending: int) -> int:
         """Returns how many of its `unused` blocks the file system must not hand out.
 
         It is at least what the snapshots keep, because the file system may have handed out blocks that are neither
-        written nor `pending` in the cache. XFS does so for every growing file."""
+        written nor `pending` in the cache. XFS does so for every growing file. Until the first count after a
+        failover, the unprotected snapshots are assumed to free all that is held, so that no write fails in vain."""
         if not self.protects:
             return 0
-        removable = frees(self.sharing.data, self.unprotected, self.listed) if self.sharing else 0
-        kept = self.held + ballast - slack_blocks(self.layout.blocks, self.layout.block_bytes)
-        lacking = max(unused + pending - self.state.free_blocks, kept) - removable + reserve_blocks(self.layout)
+        removable = self.held if self.unprotected and self.sharing is None else self.removable
+        kept = self.held + self.ballast - slack_blocks(self.layout.blocks, self.layout.block_bytes)
+        lacking = max(unused + pending - self.free, kept) - removable + reserve_blocks(self.layout)
         return max(0, lacking)
 
     def needs_guard(self, *, is_exposed: bool) -> bool:
@@ -165,7 +208,9 @@ class Space:
         copy_fits = self.state.free_blocks - 2 * reserve_blocks(layout) >= self.state.used_blocks
         return (is_exposed and not copy_fits) or (bool(self.listed) and self.state.metadata_percent + growth >= 100)
 
-    def ballast(self, present: int) -> int:
-        """Returns how large it should be. It cannot shrink."""
-        most = min(reserve_blocks(self.layout) // 4, _BALLAST_BYTES_MAX // self.layout.block_bytes)
-        return 0 if not self.protects else max(present, 0 if self.is_urgent else min(most, self.state.free_blocks // 4))
+    @property
+    def wanted_filler(self) -> int:
+        """How large the ballast and each cushion should be. They do not shrink."""
+        if not self.protects or self.is_urgent:
+            return 0
+        return min(self._filler_blocks(reserve_blocks(self.layout)), (self.free + self.ballast) // 4)

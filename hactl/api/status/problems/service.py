@@ -91,7 +91,8 @@ def reported(volume: VolumeStatus, facts: ClusterFacts) -> Iterator[Symptom]:
             kind = CATALOGUE.get(code, kinds.REPORTED)
             is_of_node = kind in (kinds.PATH_LOST, kinds.SERVICE_IMPAIRED, kinds.REPORTED)
             is_explained = kind is kinds.PATH_LOST and _names_only_lost_hosts(text, volume, facts)
-            yield Symptom(kind, text, node=node if is_of_node else "", listed="", shown=not is_explained)
+            step = report.pool.step if report.pool and kind in (kinds.VOLUME_FULL, kinds.VOLUME_ALMOST_FULL) else ""
+            yield Symptom(kind, text, step, node=node if is_of_node else "", listed="", shown=not is_explained)
 
 
 def _names_only_lost_hosts(text: str, volume: VolumeStatus, facts: ClusterFacts) -> bool:
@@ -139,9 +140,11 @@ def ages(volume: VolumeStatus, report: VolumeReport, now_unix_s: int) -> Iterato
     def since(kind: kinds.ProblemKind, text: str, unix_s: int | None) -> Symptom:
         return Symptom(kind, text, listed="", since_unix_s=unix_s)
 
-    if (pool := volume.snapshots) and pool.warning:
-        yield since(kinds.SNAPSHOT_SPACE_LOW, pool.warning, None)
-    if pool and pool.evicted_unix_s and 0 <= now_unix_s - pool.evicted_unix_s < DAY_S:
+    pool = report.pool
+    if pool and (pool.warning or pool.history_warning):
+        kind = kinds.SNAPSHOT_SPACE_LOW if pool.warning else kinds.SNAPSHOTS_EVICTED
+        yield Symptom(kind, pool.warning or pool.history_warning, pool.step, listed="")
+    elif pool and not pool.is_exhausted and pool.evicted_unix_s and 0 <= now_unix_s - pool.evicted_unix_s < DAY_S:
         text = "snapshots were removed for lack of space in the last 24 hours"
         yield since(kinds.SNAPSHOTS_EVICTED, text, pool.evicted_unix_s)
     limit_s = _snapshot_limit_s(volume.snapshot_schedule)

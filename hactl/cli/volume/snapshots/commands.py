@@ -6,11 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import click
-from click.core import ParameterSource
 
 from fs.mount import snapshots
 from fs.mount.thin.catalog import REMOVE
-from fs.mount.thin.protection import Reason, may_expire
+from fs.mount.thin.protection import Reason, may_be_surplus
 from fs.mount.thin.schedule import KEPT_MAX
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
@@ -21,6 +20,7 @@ from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.snapshots import layer, protection
 from hactl.cli.volume.snapshots.requests import agree_to, ask, asks, listing, removal
 from hactl.cli.volume.stopped import find_stopped
+from hactl.errors import HaError
 from hactl.protocol.volumes import SnapshotRow
 
 CLASSIC_MAX = 16
@@ -41,27 +41,24 @@ for command in (*layer.COMMANDS, *protection.COMMANDS):
 @click.option(
     "--keep",
     type=click.IntRange(1, KEPT_MAX),
-    default=KEEP,
-    show_default=True,
-    help="Number of snapshots to keep, not counting scheduled ones. Unless it is given, protected ones are kept too. "
-    "Classic LVM snapshots share their space equally.",
+    help="Number of snapshots to keep, not counting scheduled ones. Without it, the snapshot layer keeps "
+    f"{KEPT_MAX} and all protected ones, and {KEEP} classic LVM snapshots share their space equally.",
 )
 @click.option("--keep-all", is_flag=True, help="Remove no other snapshot. The command fails if there is no room.")
 @yes_option
 @plan_option
 @changing
-def snapshot_create(volume: str, keep: int, keep_all: bool, yes: bool, planning: bool) -> None:
+def snapshot_create(volume: str, keep: int | None, keep_all: bool, yes: bool, planning: bool) -> None:
     """Create a snapshot while clients use the volume.
 
     Example: hactl volume snapshot create v1 --keep 2
     """
-    if keep > CLASSIC_MAX and look(volume)[1].snapshot_schedule is None:
+    is_classic, spare = look(volume)[1].snapshot_schedule is None, keep is None
+    keep = keep or (KEEP if is_classic else KEPT_MAX)
+    if keep > CLASSIC_MAX and is_classic:
         fail(f"--keep cannot exceed {CLASSIC_MAX} for classic LVM snapshots", Exit.USAGE)
-    spare = click.get_current_context().get_parameter_source("keep") is ParameterSource.DEFAULT
-    if keep_all:
-        keep = KEPT_MAX if spare and look(volume)[1].snapshot_schedule is not None else keep
-        if surplus := _surplus(ask(volume, "list").snapshots, keep, spare=spare):
-            fail(f"a new snapshot would replace {', '.join(surplus)}. Nothing was changed", Exit.REFUSED)
+    if keep_all and (surplus := _surplus(ask(volume, "list").snapshots, keep, spare=spare)):
+        fail(f"a new snapshot would replace {', '.join(surplus)}. Nothing was changed", Exit.REFUSED)
     if planning or asks(yes=yes):
         before, steps = look(volume)[1], removal("it", _surplus(ask(volume, "list").snapshots, keep, spare=spare))
         stall = "clients wait while the file system is frozen, usually for less than a second"
@@ -77,7 +74,7 @@ def _surplus(rows: Sequence[SnapshotRow], keep: int, *, spare: bool) -> list[str
     """Returns what the primary will remove. A classic snapshot that ran full always goes."""
     usable = [row for row in rows if not row.scheduled and row.used_percent is not None]
     older = usable[: max(0, len(usable) + 1 - keep)] + [row for row in rows if row.used_percent is None]
-    return sorted(row.name for row in older if may_expire(row.protected, spare_young=spare))
+    return sorted(row.name for row in older if may_be_surplus(row.protected, spare=spare))
 
 
 @snapshot.command("list")
@@ -113,10 +110,11 @@ def snapshot_list(volume: str, json_wanted: bool, config: Path) -> None:
 @snapshot.command("remove")
 @click.argument("volume", type=VOLUME)
 @click.argument("name")
+@click.option("--and-older", is_flag=True, help="Also remove all older snapshots, which may share its old data.")
 @click.option("--force", is_flag=True, help="Also remove a snapshot that is held.")
 @config_option
 @changing
-def snapshot_remove(volume: str, name: str, force: bool, config: Path) -> None:
+def snapshot_remove(volume: str, name: str, and_older: bool, force: bool, config: Path) -> None:
     """Remove a snapshot.
 
     If the snapshot prevents the volume from starting, stop the volume first.
@@ -129,17 +127,27 @@ def snapshot_remove(volume: str, name: str, force: bool, config: Path) -> None:
         if not snapshots.is_name(name):  # No earlier run of this command can have removed it.
             fail(absent, Exit.REFUSED)
         unchanged(absent)
-    if holds[name] and not force:
-        fail(f"snapshot {name} is held ({' '.join(holds[name])}); release it, or use --force", Exit.REFUSED)
-    if stopped and stopped.luns.label.thin:
-        layer.order(volume, config, REMOVE, name)
-    elif stopped:
-        find_stopped(volume, config).remove_snapshot(name)  # The listing has raised the epoch of the label.
-    else:
-        for tag in holds[name]:
-            ask(volume, "release", name, tag=tag)
+    doomed = names[: names.index(name) + 1] if and_older else [name]
+    for held in filter(holds.__getitem__, () if force else doomed):
+        fail(f"snapshot {held} is held ({' '.join(holds[held])}); release it, or use --force", Exit.REFUSED)
+    for each in doomed:
+        if stopped and stopped.luns.label.thin:
+            layer.order(volume, config, REMOVE, each)
+        elif stopped:
+            find_stopped(volume, config).remove_snapshot(each)  # The listing has raised the epoch of the label.
+        else:
+            for tag in holds[each]:
+                ask(volume, "release", each, tag=tag)
+            _remove_served(volume, each)
+        click.echo(f"snapshot {each} of volume {volume} is removed")
+
+
+def _remove_served(volume: str, name: str) -> None:
+    try:
         ask(volume, "remove", name)
-    click.echo(f"snapshot {name} of volume {volume} is removed")
+    except HaError:
+        if name in (row.name for row in ask(volume, "list").snapshots):  # Otherwise it had to make room meanwhile.
+            raise
 
 
 @snapshot.command("mount")

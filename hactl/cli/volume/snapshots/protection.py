@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from fencing.label import SINCE
+from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, SINCE
 from fs.model import PROTECT_DAYS_MAX
 from fs.mount.thin.protection import DEFAULT_TAG, TAG
 from hactl.cli.changes import changing, end_with_plan, unchanged
@@ -34,32 +34,41 @@ tag_option = click.option(
 
 @click.command("protect")
 @click.argument("volume", type=VOLUME)
-@click.option("--days", type=click.IntRange(0, PROTECT_DAYS_MAX), required=True, help="Age at which protection ends.")
+@click.option("--days", type=click.IntRange(0, PROTECT_DAYS_MAX), help="Protect every snapshot up to this age.")
+@click.option(
+    "--adaptive",
+    is_flag=True,
+    help="Protect the last day, and for seven days the snapshots before an unusually large change.",
+)
 @plan_option
 @config_option
 @changing
-def snapshot_protect(volume: str, days: int, planning: bool, config: Path) -> None:
-    """Set how long snapshots are kept although space runs out.
+def snapshot_protect(volume: str, days: int | None, adaptive: bool, planning: bool, config: Path) -> None:
+    """Set which snapshots are kept although space runs out.
 
     When only protected snapshots are left, the writes of clients fail instead. The schedule still expires them.
 
     Example: hactl volume snapshot protect v1 --days 7
     """
+    if adaptive == (days is not None):
+        fail("give either --days or --adaptive", Exit.USAGE)
     state, before = look(volume)
     if before.snapshot_schedule is None:
         fail(f"volume {volume} does not have the snapshot layer. Nothing was changed", Exit.REFUSED)
-    if before.protect_days == days:
+    if (before.protect_days, before.adaptive_protection) == (days, adaptive):
         unchanged(f"volume {volume} already has this protection")
-    refuse_older_nodes(SINCE["protect_days"], "protected snapshots")
-    step = f"snapshots of volume {volume} are protected {f'for {days} days' if days else 'only while held or read'}"
+    label_format = ADAPTIVE_FORMAT if adaptive else SINCE["protect_days"]
+    refuse_older_nodes(label_format, "adaptive protection" if adaptive else "protected snapshots")
+    how = "adaptively" if adaptive else f"for {days} days" if days else "only while held or read"
+    step = f"snapshots of volume {volume} are protected {how}"
     able = before.ready if before.is_served else None
     Plan(volume=before, steps=(step,), stall=NO_STALL, backups=able).agree(planning=planning)
-    change = ChangeSettings(volume=volume, protect_days=days)
+    change = ChangeSettings(volume=volume, protect_days=ADAPTIVE if adaptive else days)
     if is_stopped(before):
         change_stopped(change, config)
     else:
-        set_volume(able_server(state, before, SINCE["protect_days"]), change)
-    wait_for_volume(volume, lambda now: now.protect_days == days, READ_BACK_S)
+        set_volume(able_server(state, before, label_format), change)
+    wait_for_volume(volume, lambda now: (now.protect_days, now.adaptive_protection) == (days, adaptive), READ_BACK_S)
     click.echo(step)
 
 

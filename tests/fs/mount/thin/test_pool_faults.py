@@ -54,6 +54,7 @@ class Disk:
     volume, storage = "v1", "disk"
     load_metadata = load_pool = load_volume = drop_snapshots = settle_superblock = Mock(return_value=False)
     replace_volume = release = Mock()
+    was_cancelled = False
 
     def __init__(self, monkeypatch, draw, risk=0.0):
         self.draw, self.risk, self.numbers, self.undeletable = draw, risk, itertools.count(PARTS), set()
@@ -160,7 +161,7 @@ def test_no_protected_snapshot_is_lost_each_keeps_its_contents_and_no_space_leak
                 pool.hold(name, "admin", held=action == "hold")
                 held |= {name} if action == "hold" else set()
             elif action == "ballast":
-                pool.add_ballast(PART_BLOCKS)
+                pool.grow_filler(0, PART_BLOCKS)
             elif action == "delete":
                 pool.remove([name])
             else:
@@ -177,7 +178,7 @@ def test_no_protected_snapshot_is_lost_each_keeps_its_contents_and_no_space_leak
         assert action == "write" or disk.thin[pool.catalog.live] == (known[name] if action == RESTORE else before)
         known = listed
     disk.risk = 0
-    pool.drop_ballast()
+    pool.drop_filler(0)
     assert disk.thin.keys() == {pool.catalog.live, *pool.catalog.devices.values()}
 
 
@@ -252,14 +253,16 @@ def test_only_a_lasting_protection_lets_clients_use_snapshots_without_hactld(dis
     assert not needs_guard(is_shown=True)
 
 
-def test_the_next_primary_of_a_full_pool_deletes_the_ballast_before_the_journal_is_replayed(disk):
+def test_the_next_primary_of_a_full_pool_deletes_the_ballast_while_the_journal_is_replayed(disk):
     pool, _ = disk.take()
-    pool.add_ballast(PART_BLOCKS)
-    disk.take()
+    pool.hold(pool.make(1, scheduled=False), "admin", held=True)
+    pool.grow_filler(0, PART_BLOCKS)
+    disk.take()[1].keep_room()
     assert BALLAST in disk.thin
     disk.thin[0] = tuple(range(length(LAYOUT.data) // PART_BLOCKS - 1))
-    disk.take()
-    assert BALLAST not in disk.thin
+    pool, guard = disk.take()
+    guard.keep_room()
+    assert BALLAST not in disk.thin and not pool.failed
 
 
 def test_a_lost_marker_is_restored_from_the_notes_and_otherwise_nothing_gets_the_storage(disk):
