@@ -10,6 +10,7 @@ import json
 from collections.abc import Collection
 from dataclasses import asdict, dataclass, field, fields
 
+from fencing.label import ADAPTIVE
 from nodewatch.decode import FromAnyRelease
 
 
@@ -36,6 +37,7 @@ class ChangeSettings:
     keep_dormancy: bool | None = None
     snapshot_schedule: str | None = None
     protect_days: int | None = None
+    adaptive_protection: bool | None = None
     replaces: str | None = None
     """The `exports_digest` from which the new `clients` and `exports` were derived. They then take effect at once."""
     accept_risk: bool | None = None
@@ -46,6 +48,7 @@ class ChangeSettings:
         names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
         added = ("exports", "nfs_versions", "mount_options", "interfaces", "keep_dormancy", "snapshot_schedule")
         named = {name: getattr(self, name) for name in (*names, *added, "protect_days")} | {"volume": self.name}
+        named |= {"protect_days": ADAPTIVE} if self.adaptive_protection else {}
         return {name: value for name, value in named.items() if value is not None}
 
     @property
@@ -246,6 +249,7 @@ class VolumeChange(FromAnyRelease):
     keep_dormancy: bool | None = None
     snapshot_schedule: str | None = None
     protect_days: int | None = None
+    adaptive_protection: bool | None = None
     replaces: str | None = None
     accept_risk: bool | None = None
     leg_deadline_s: int | None = None

@@ -10,7 +10,7 @@ from functools import partial
 from typing import assert_never
 
 from fencing.errors import FencingError, some
-from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, ADOPTED, SINCE, UNPROTECTED, Label
+from fencing.label import ADAPTIVE_FORMAT, ADOPTED, SINCE, UNPROTECTED, Label
 from fs.address.links.parents import names_on
 from fs.errors import FsError
 from fs.model import PROTECT_DAYS_MAX, interfaces
@@ -36,7 +36,6 @@ from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)
 
-_PROTECTIONS = frozenset((ADAPTIVE, *range(PROTECT_DAYS_MAX + 1)))
 STILL_RECLAIMING = "clients are still reclaiming after the last move: try again in a few seconds"
 
 
@@ -87,11 +86,12 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings,
     """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
     executor = volume.runtime.executor
     new = with_settings(volume.label, request)  # A refusal must not happen while the label is written.
-    if (days := request.protect_days) is not None and not (new.thin and days in _PROTECTIONS):
+    is_in_range = 0 <= (request.protect_days or 0) <= PROTECT_DAYS_MAX
+    if "protect_days" in request.settings() and not (new.thin and is_in_range):
         raise RequestRefused(
             f"protection needs the snapshot layer, and 0 to {PROTECT_DAYS_MAX} days. Nothing was changed"
         )
-    if days == ADAPTIVE and not volume.node.all_read_labels(ADAPTIVE_FORMAT):
+    if request.adaptive_protection and not volume.node.all_read_labels(ADAPTIVE_FORMAT):
         raise RequestRefused(OLDER_RELEASE)
     if request.mount_options:
         await executor.on_service(lambda service: service.file_system.allow_options(request.mount_options or ()))

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from fencing.label import UNPROTECTED, Label, MemberState
+from fencing.label import ADAPTIVE, Label, MemberState
 from fencing.mirror import members
 from fs.model import Usage
 from fs.mount.snapshots import PoolUsage
@@ -265,7 +265,8 @@ class LocalVolume:
             snapshot_unix_s=self.snapshot_unix_s if machine.phase is VolumePhase.SERVING else 0,
             snapshot_schedule=label.snapshot_schedule if label.thin else None,
             label_format=label.format,
-            protect_days=None if label.protect_days == UNPROTECTED else label.protect_days,
+            protect_days=None if label.protect_days < 0 else label.protect_days,
+            adaptive_protection=label.protect_days == ADAPTIVE,
             pool=convert(PoolReport, self.pool) if self.pool and self.served else None,
             space=space_of(self.usage, self.pool) if self.usage and self.served else None,
             backups=self.backups if self.backups and self.served else None,

@@ -36,7 +36,7 @@ SAMPLE = 'for mib in 0 9 50 99; do dd if="$1" bs=1M skip=$mib count=1 iflag=dire
 
 @pytest.fixture(
     scope="module",
-    params=[("6.12", "ext4", 1), ("6.1", "ext4", 8), (DEFAULT_KERNEL, "xfs", 1)],
+    params=[("6.1", "ext4", 1), ("6.12", "ext4", 8), (DEFAULT_KERNEL, "xfs", 1)],
     ids=lambda chosen: "linux{}_{}_{}gib".format(*chosen),
 )
 def lab(request, tmp_path_factory):
@@ -45,7 +45,7 @@ def lab(request, tmp_path_factory):
     topology = tmp_path_factory.mktemp("lab") / "space.toml"
     text = TOPOLOGY.format(kernel=kernel, fstype=fstype, size_mib=gib << 10)
     topology.write_text(text.replace(f'kernel = "{DEFAULT_KERNEL}", ', ""))
-    with served_lab(f"space{kernel.replace('.', '')}", str(topology)) as made:
+    with served_lab("space61", str(topology)) as made:
         wait_until(lambda: names(made), "the first scheduled snapshot", every_s=1)
         assert volume(made)["adaptive_protection"]
         snapshot(made, "schedule v1 none")
@@ -63,7 +63,7 @@ def lab(request, tmp_path_factory):
 
 def problems(lab):
     found = json.loads(lab.hosts["n3"].sh("hactl status --json", check=False, timeout_s=60))["problem_details"]
-    return [(each["code"], each["text"], each["step"]) for each in found if each["volume"] and not each["planned"]]
+    return [(each["code"], each["text"], each["step"]) for each in found if each["code"].startswith(("volume", "snap"))]
 
 
 @pytest.mark.parametrize("pattern", OVERWRITES)
@@ -102,7 +102,7 @@ def test_an_overwrite_stops_only_its_client_and_the_step_of_the_status_makes_roo
     assert volume(lab)["epoch"] == epoch
 
 
-@pytest.mark.only("6.12_")
+@pytest.mark.only("6.1_")
 def test_a_restore_keeps_the_quotas_and_the_exported_directories_of_the_label(lab):
     node, name = server(lab), snapshot(lab, "create v1").split()[1]
     for client in ("c1", "c2"):

@@ -61,7 +61,7 @@ class ThinSnapshots(MountedSnapshots):
         guard, layout = self._guard, self._guard.space.layout
         least_bytes = reserve_blocks(layout) * layout.block_bytes // (2 if self._is_exhausted else 8)
         is_full = guard.is_short and guard.allowance.available < least_bytes
-        self._is_exhausted = guard.refusing or bool(guard.stopped) or is_full
+        self._is_exhausted = guard.is_squeezed or is_full
         return self._is_exhausted
 
     def needs_guard(self, *, is_shown: bool) -> bool:
@@ -165,7 +165,7 @@ class ThinSnapshots(MountedSnapshots):
     def _rests(self) -> bool:
         """A new snapshot would make even the journal need new blocks, and replace one from before the damage."""
         guard = self._guard
-        return guard.refusing or bool(guard.stopped) or guard.space.state.metadata_percent >= METADATA_RESUME
+        return guard.is_squeezed or guard.space.state.metadata_percent >= METADATA_RESUME
 
     def is_due(self, unix_s: int) -> bool:
         return not self._rests and self._schedule.is_due(self._pool.catalog.scheduled_unix_s, unix_s)
@@ -237,4 +237,4 @@ class ThinSnapshots(MountedSnapshots):
 
 
 def _whole_days(days: float) -> int:
-    return math.floor(min(days, _FORECAST_DAYS_MAX))
+    return max(0, math.floor(min(days, _FORECAST_DAYS_MAX)))

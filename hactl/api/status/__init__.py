@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
-from fencing.label import ADAPTIVE
 from fs.health.faults import ServiceFault
 from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
@@ -217,8 +216,6 @@ def volume_status(
         grace_s_max=grace.longest_s(label.grace_s),
         owner=label.owner or None,
         snapshot_age_s=_age_s(report, facts) if report is not None else None,
-        protect_days=None if label.protect_days == ADAPTIVE else label.protect_days,
-        adaptive_protection=label.protect_days == ADAPTIVE,
         snapshots=convert(PoolStatus, report.pool) if report and report.pool else None,
         space=convert(SpaceStatus, report.space) if report and report.space else None,
         backups=dict(report.backups or {}) if report else {},

@@ -230,7 +230,8 @@ class VolumeReport(PlacementReport):
     snapshot_schedule: str | None = None
     """It is None unless the volume has the snapshot layer."""
     protect_days: int | None = None
-    """It is None until it has been set."""
+    """It is None unless a number of days has been set."""
+    adaptive_protection: bool = False
     label_format: int = 0
     """The format that a node must know to serve the volume. Releases before 0.5.0 do not report it."""
     pool: PoolReport | None = None

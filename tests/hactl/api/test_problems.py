@@ -131,6 +131,8 @@ POOL = PoolReport(count=1, used_bytes=0, free_bytes=0, evicted_unix_s=None)
         ({"backups": {"restic": 0}, "causes": {}}, []),
         ({"pool": replace(POOL, evicted_unix_s=NOW_S - 10)}, ["snapshots-evicted"]),
         ({"pool": replace(POOL, evicted_unix_s=NOW_S - DAY_S, warning="soon")}, ["snapshot-space-low"]),
+        ({"pool": replace(POOL, history_warning="short")}, ["snapshots-evicted"]),
+        ({"pool": replace(POOL, evicted_unix_s=NOW_S - 10, history_warning="short")}, ["snapshots-evicted"]),
         ({"snapshot_unix_s": NOW_S - 3 * DAY_S}, ["snapshot-old"]),
         ({"snapshot_unix_s": NOW_S - 3 * DAY_S, "snapshot_schedule": "hourly=2,weekly=1"}, ["snapshot-old"]),
         ({"snapshot_unix_s": NOW_S - 3 * DAY_S, "snapshot_schedule": "weekly=1"}, []),
@@ -156,6 +158,13 @@ def test_old_backups_and_snapshots_are_warnings_that_leave_the_released_sentence
 def test_a_volume_is_full_of_data_or_of_inodes(free_bytes, files_free, codes):
     usage = Usage(size_bytes=10 << 30, free_bytes=free_bytes, files_free=files_free, errors=0, mirror=(0, 0))
     assert [kind.code for kind in shortage(usage)] == codes
+
+
+def test_a_volume_that_snapshots_have_filled_has_one_problem_with_the_step_of_its_primary():
+    pool = replace(POOL, evicted_unix_s=NOW_S - 10, is_exhausted=True, step="remove that snapshot")
+    served = volume("serving", pool=pool, why="it is full", causes={"volume-full": "it is full"})
+    [(code, _, step)] = found(typed_status(**SERVED | {"n1": node(served)}))
+    assert (code, step) == ("volume-full", "remove that snapshot")
 
 
 def test_the_space_of_snapshots_is_neither_free_nor_that_of_files():

@@ -9,7 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from fencing.label import FORMAT
+from fencing.label import ADAPTIVE, FORMAT, UNPROTECTED
+from hactl.cli.volume.create import first_protect_days
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
@@ -113,9 +114,31 @@ def test_a_plan_names_the_snapshots_that_would_go_and_a_terminal_is_asked(layere
         ("hold v1 20260110T010000Z --tag $(x)", 2, "a tag begins"),
         ("release v1 20250110T000000Z", 1, "there is no snapshot"),
         ("remove v1 20260110T000000Z", 1, "is held (admin)"),
+        ("remove v1 20260110T020000Z --and-older", 1, "20260110T000000Z is held (admin)"),
         ("protect v1 --days -1", 2, "not in the range"),
+        ("protect v1", 2, "either --days or --adaptive"),
+        ("protect v1 --days 0 --adaptive", 2, "either --days or --adaptive"),
     ],
 )
 def test_holds_and_protection_refuse_bad_input(layered, words, exit_code, said):
     result = run("volume", "snapshot", *words.split())
     assert result.exit_code == exit_code and said in result.output
+
+
+def test_a_removal_with_the_older_ones_begins_with_the_oldest(layered):
+    result = run("volume", "snapshot", "remove", "v1", "20260110T010000Z", "--and-older", "--force")
+    assert re.findall(r"(\w+) of volume v1 is removed", result.output) == ["20260110T000000Z", "20260110T010000Z"]
+
+
+def test_a_new_snapshot_replaces_no_unprotected_one_unless_a_number_is_given(layered, answers):
+    for row in answers["snapshot"]["result"]["snapshots"]:
+        row.update(holds=[], protected=[])
+    assert "removes" not in run("volume", "snapshot", "create", "v1", "--plan").output
+    assert "removes 3 of" in run("volume", "snapshot", "create", "v1", "--keep", "3", "--plan").output
+
+
+@pytest.mark.parametrize(("label_format", "days"), [(11, UNPROTECTED), (12, 7), (13, ADAPTIVE)])
+def test_a_new_volume_gets_the_best_protection_that_all_nodes_know(answers, label_format, days):
+    nodes = [*STATE["nodes"][:-1], {**STATE["nodes"][-1], "label_format": label_format, "votes_only": False}]
+    answers["status"] = {"ok": True, "result": {**STATE, "nodes": nodes}}
+    assert first_protect_days() == days

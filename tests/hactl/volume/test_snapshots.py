@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import json
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from fencing.label import ADAPTIVE, UNPROTECTED
 from fs.errors import NotPossible
 from fs.mount.snapshots import Group, Snapshot
 from hactl.cluster.messages import SnapshotRequest
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.changes import ChangeSettings, VolumeChange, to_json
 from hactl.protocol.codec import encode
 from hactl.volume import admin
 from hactl.volume.timeline import HostClock
+from hactl.volume.upkeep.snapshots import protect_by_default
+from nodewatch.decode import structure
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.fake_service import FakeService
 
@@ -114,3 +120,20 @@ def test_what_cannot_be_done_is_an_error_that_says_so() -> None:
         Node().do("remove", name="x")
     with pytest.raises(RequestRefused, match="'merge'"):
         Node().do("merge")
+
+
+@pytest.mark.parametrize(
+    ("before", "oldest_format", "after"),
+    [(UNPROTECTED, 13, ADAPTIVE), (UNPROTECTED, 12, UNPROTECTED), (0, 13, 0), (7, 13, 7)],
+)
+def test_only_a_volume_without_a_setting_gets_the_default_once_all_nodes_read_it(before, oldest_format, after):
+    volume = Node().volume
+    volume.label = replace(volume.label, thin=True, protect_days=before)
+    volume.node.all_read_labels = lambda label_format: label_format <= oldest_format
+    asyncio.run(protect_by_default(volume))
+    assert volume.label.protect_days == after
+
+
+def test_the_order_for_adaptive_protection_has_no_number_that_another_node_would_reject():
+    sent = to_json(ChangeSettings(volume="v1", adaptive_protection=True))
+    assert structure(VolumeChange, {"ident": "1", **json.loads(sent)}).request().settings() == {"protect_days": ADAPTIVE}

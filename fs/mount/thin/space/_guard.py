@@ -32,7 +32,8 @@ from fs.mount.thin.space.rules import Sharing, Space, lost_after, reserve_blocks
 _log = logging.getLogger(__name__)
 
 POLL_S, _HURRIED_POLL_S = 0.25, 0.025
-_BLAME_EVERY_S, _TIGHT_S = 2.0, 600.0
+_BLAME_EVERY_S, _OVERWRITTEN_S = 2.0, 60.0
+_TIGHT_S = 600.0
 """A pool counts as tight for that long after its cache made it so, because writing through empties the cache."""
 _PAGE_BYTES = 4096
 GUARDS: dict[str, SpaceGuard] = {}
@@ -71,6 +72,8 @@ class SpaceGuard:
         self.refusing = False
         self.stopped = frozenset[str]()
         """The clients that can only read, because they use up the space."""
+        self.is_squeezed = False
+        """No snapshot may go, and clients that overwrite much are stopped."""
         self.is_tight = self.is_overfull = False
         self.reclaiming = True
         """The volume's grace period may still be running."""
@@ -88,7 +91,8 @@ class SpaceGuard:
         self._reading: threading.Thread | None = None
         self._failing: set[str] = set()
         self._protections_s, self._free_blocks = -math.inf, 0
-        self._blame, self._blamed_s, self._blamed_free = Blame(), -math.inf, 0
+        self._blame, self._blamed, self._blaming = Blame(), self.space, threading.Lock()
+        self._blamed_s = self._overwritten_s = -math.inf
         self._hurried_until_s = self._tight_until_s = -math.inf
         self._applied: tuple[Served, bool] | None = None
 
@@ -163,7 +167,7 @@ class SpaceGuard:
             space = self.look(commit=True)
         if space is None or pool.failed:
             return
-        self._assign_blame(space, now_s)
+        self._assign_blame()
         severity = space.is_low + space.is_urgent + space.state.is_full
         if severity > self._severity:
             self._low_s = now_s
@@ -176,12 +180,19 @@ class SpaceGuard:
             self._refuse(False)
             self._read_if_due(space)
 
-    def _assign_blame(self, space: Space, now_s: float) -> None:
-        used, self._blamed_free = max(0, self._blamed_free - space.free), space.free
-        if self.served and (self.is_tight or space.is_low) and (used or now_s - self._blamed_s >= _BLAME_EVERY_S):
-            self._blame, self._blamed_s = self._blame.after(self.served.written(), used, space.reserve), now_s
-        if self.is_tight and 8 * used > space.state.free_blocks:
-            self._hurried_until_s = now_s + 2 * POLL_S
+    def _assign_blame(self) -> None:
+        """Both jobs call it after they have looked. A deletion also makes snapshots hold more, but needs no blocks."""
+        with self._blaming:
+            space, before, now_s = self.space, self._blamed, time.monotonic()
+            used = max(0, min(space.held - before.held, before.free - space.free))
+            is_jitter = 0 < before.held - space.held < space.reserve // 16  # The kernel has no atomic reading.
+            self._blamed = replace(space, held=before.held) if is_jitter else space
+            if self.served and (self.is_tight or space.is_low) and (used or now_s - self._blamed_s >= _BLAME_EVERY_S):
+                self._blame, self._blamed_s = self._blame.after(self.served.written(), used, space.reserve), now_s
+            if used > space.reserve // 256 and self._blame.culprits(space.reserve // 8):
+                self._overwritten_s = now_s
+            if self.is_tight and 8 * used > space.state.free_blocks:
+                self._hurried_until_s = now_s + 2 * POLL_S
 
     def _drop_last_filler(self) -> None:
         place = max(place for place, blocks in enumerate(self.pool.fillers) if blocks)
@@ -219,12 +230,11 @@ class SpaceGuard:
     def _refuse_if_needed(self, space: Space) -> None:
         """No snapshot can be removed."""
         is_blocked = space.protects or bool(self.error) or self.pool.notes.damaged
-        stopped = frozenset[str]()
-        if is_blocked and space.must_stop_writers(stopping=bool(self.stopped)):
-            stopped = self.stopped | self._blame.culprits(space.reserve // 8)
+        is_squeezed = is_blocked and space.must_stop_writers(stopping=self.is_squeezed)
+        stopped = self.stopped | self._blame.culprits(space.reserve // 8) if is_squeezed else frozenset[str]()
         is_unexplained = space.state.is_full and not stopped
         refuse = is_unexplained or space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming)
-        self._refuse(is_blocked and refuse, stopped)
+        self._refuse(is_blocked and refuse, stopped, is_squeezed=is_squeezed)
 
     def _refuse_if_certain(self, space: Space) -> None:
         """Other threads than the evictor decide only what needs no count. An earlier primary may have refused writes
@@ -233,14 +243,14 @@ class SpaceGuard:
         if (space.is_counted or was_refusing) and not space.victims(counted=True):
             self._refuse_if_needed(space)
 
-    def _refuse(self, refuse: bool, stopped: frozenset[str] = frozenset()) -> None:
+    def _refuse(self, refuse: bool, stopped: frozenset[str] = frozenset(), *, is_squeezed: bool = False) -> None:
         volume = self.pool.devices.volume
         if refuse != self.refusing or (self.stopped and not stopped and not refuse):
             news = "are refused, because its snapshots need the space" if refuse else "are accepted again"
             _log.warning("volume=%s writes %s", volume, news)
         for client in sorted(stopped - self.stopped):
             _log.warning("volume=%s client=%s can only read, because its writes use up the space", volume, client)
-        self.refusing, self.stopped = refuse, stopped
+        self.refusing, self.stopped, self.is_squeezed = refuse, stopped, refuse or is_squeezed
         if self.served:
             self.served.refuse_writes(refuse, stopped)
 
@@ -266,7 +276,7 @@ class SpaceGuard:
         changed = abs(space.held - self._counted_blocks())
         if space.listed and changed and time.monotonic() - self._counted_s >= HOUR_S:
             return True
-        matters = self.is_short or (space.protects and not space.is_counted)
+        matters = self.is_short or self.is_squeezed or (space.protects and not space.is_counted)
         return matters and changed > reserve_blocks(space.layout) // 4
 
     @property
@@ -354,7 +364,8 @@ class SpaceGuard:
         size, unwritten = space.layout.block_bytes, _allowance.unwritten_bytes(device) if space.protects else 0
 
         def withheld(unused_bytes: int) -> int:
-            return space.withheld(unused_bytes // size, unwritten // size) * size
+            is_overwritten = self.is_squeezed or now_s - self._overwritten_s < _OVERWRITTEN_S
+            return space.withheld(unused_bytes // size, unwritten // size, is_overwritten=is_overwritten) * size
 
         is_tight = space.is_tight(0, was_tight=self.is_tight)
         if not is_tight and space.is_tight(unwritten // _PAGE_BYTES, was_tight=False):
@@ -384,6 +395,7 @@ class SpaceGuard:
             self._notice_readers()
         if not (self.space.protects or self.allowance.withheld or self.is_tight) or (space := self.look()) is None:
             return
+        self._assign_blame()
         self._limit()
         if not self.reclaiming:
             self.grow_fillers(space)

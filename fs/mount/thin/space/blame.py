@@ -1,6 +1,6 @@
-"""Which clients use up the blocks of a pool. Pure.
+"""Which clients use up the blocks of a pool by overwriting what its snapshots have. Pure.
 
-The kernel counts only the bytes that each client writes. The blocks that the pool has handed out between two readings
+The kernel counts only the bytes that each client writes. The blocks that overwrites have needed between two readings
 are divided in that ratio, so a client that keeps rewriting the same blocks is blamed for nothing.
 """
 
@@ -20,7 +20,7 @@ class Blame:
     blocks: Mapping[str, float] = field(default_factory=dict)
 
     def after(self, written: Mapping[str, int], used: int, memory: int) -> Blame:
-        """The pool has handed out `used` blocks since the last reading. Blame fades within about `memory` blocks.
+        """Overwrites have needed `used` blocks since the last reading. Blame fades within about `memory` blocks.
 
         A counter begins at zero again whenever the exports change."""
         new = {name: now - old if now >= (old := self.written.get(name, 0)) else now for name, now in written.items()}

@@ -139,13 +139,16 @@ class Space:
         """Applies to all clients, if no snapshot can be removed. A read-only export also refuses to reclaim a file that
         is open for writing, and its locks, so a grace period goes on for as long as a cushion can end it safely."""
         metadata = METADATA_REFUSE + 5 if reclaiming else METADATA_RESUME if refusing else METADATA_REFUSE
-        cushions, filler = sum(map(bool, self.cushions)), self._filler_blocks(self.reserve)
+        cushions = sum(map(bool, self.cushions))
         if self.state.metadata_percent >= metadata or (self.state.is_full and cushions < 2):
             return True
         if not cushions:
             return self.must_stop_writers(stopping=refusing)
-        least = max(self.reserve // 4, filler + self.reserve // 16) + refusing * self.reserve // 8
-        return not reclaiming and self.free < least
+        return not reclaiming and self.free < self._last_reserve + refusing * self.reserve // 8
+
+    @property
+    def _last_reserve(self) -> int:
+        return max(self.reserve // 4, self._filler_blocks(self.reserve) + self.reserve // 16)
 
     def is_tight(self, unwritten_pages: int, *, was_tight: bool) -> bool:
         """Returns whether overwrites could fill the pool before they are noticed. Each page may need a block."""
@@ -183,18 +186,22 @@ class Space:
                 return cheapest(groups, self.unprotected, self.listed, wanted)
         return ()
 
-    def withheld(self, unused: int, pending: int) -> int:
+    def withheld(self, unused: int, pending: int, *, is_overwritten: bool) -> int:
         """Returns how many of its `unused` blocks the file system must not hand out.
 
         It is at least what the snapshots keep, because the file system may have handed out blocks that are neither
         written nor `pending` in the cache. XFS does so for every growing file. Until the first count after a
-        failover, the unprotected snapshots are assumed to free all that is held, so that no write fails in vain."""
+        failover, the unprotected snapshots are assumed to free all that is held, so that no write fails in vain.
+
+        While some clients use up the reserve with overwrites, the others get most of it for their new data."""
         if not self.protects:
             return 0
         removable = self.held if self.unprotected and self.sharing is None else self.removable
         kept = self.held + self.ballast - slack_blocks(self.layout.blocks, self.layout.block_bytes)
-        lacking = max(unused + pending - self.free, kept) - removable + reserve_blocks(self.layout)
-        return max(0, lacking)
+        reserve = reserve_blocks(self.layout)
+        if is_overwritten or self.must_stop_writers(stopping=False):
+            reserve = self._last_reserve + self.reserve // 32 - self.root_blocks
+        return max(0, max(unused + pending - self.free, kept) - removable + reserve)
 
     def needs_guard(self, *, is_exposed: bool) -> bool:
         """Returns whether snapshots could be lost if nothing carried out these rules for an unlimited time.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, SINCE
+from fencing.label import ADAPTIVE_FORMAT, SINCE
 from fs.model import PROTECT_DAYS_MAX
 from fs.mount.thin.protection import DEFAULT_TAG, TAG
 from hactl.cli.changes import changing, end_with_plan, unchanged
@@ -63,7 +63,7 @@ def snapshot_protect(volume: str, days: int | None, adaptive: bool, planning: bo
     step = f"snapshots of volume {volume} are protected {how}"
     able = before.ready if before.is_served else None
     Plan(volume=before, steps=(step,), stall=NO_STALL, backups=able).agree(planning=planning)
-    change = ChangeSettings(volume=volume, protect_days=ADAPTIVE if adaptive else days)
+    change = ChangeSettings(volume=volume, protect_days=days, adaptive_protection=adaptive or None)
     if is_stopped(before):
         change_stopped(change, config)
     else:

@@ -1,6 +1,5 @@
 """A volume of 1 GiB for weeks: the shipped pool, guard, schedule and advice on a model of dm-thin and its clients."""
 
-import itertools
 import random
 from collections import Counter
 from contextlib import nullcontext

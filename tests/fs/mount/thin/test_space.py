@@ -139,7 +139,8 @@ def test_the_clients_that_use_up_the_space_are_stopped_first_and_the_step_of_the
     Work(volume, 3).run(2 * 24 + 12)
     name, files = volume.newest()
     assert volume.write([0], "logger") and not volume.write(list(files)[1:], "first", speed)
-    for _ in range(50):
+    assert volume.write([SIZE_MIB], "logger"), "there is also room for a new file"
+    for _ in range(20):
         assert volume.write([0], "logger")
         volume.tend()
         assert volume.snapshots.usage().problem.endswith("remaining space; it is read-only for first")
@@ -153,6 +154,17 @@ def test_the_clients_that_use_up_the_space_are_stopped_first_and_the_step_of_the
     assert usage.step.endswith(f"An unusually large change followed snapshot {name}")
     promised, freed = follow_step(volume)
     assert promised == freed > 100 and not volume.snapshots.usage().problem and volume.write(range(60), "first")
+
+
+def test_a_client_that_fills_the_volume_with_new_files_can_still_delete_them(monkeypatch):
+    volume = Volume(monkeypatch, 50)
+    volume.write(range(100))
+    volume.next_hour()
+    volume.now += 100
+    assert not volume.write(range(SIZE_MIB, 2 * SIZE_MIB), speed=SIZE_MIB) and volume.refused == (False, frozenset())
+    assert volume.snapshots.usage().problem.startswith("it is full")
+    volume.delete(range(SIZE_MIB, 2 * SIZE_MIB))
+    assert not volume.snapshots.usage().problem and volume.write(range(SIZE_MIB, SIZE_MIB + 200))
 
 
 def test_days_that_will_not_fit_stay_but_the_status_names_the_switch_in_time(monkeypatch):

@@ -15,6 +15,7 @@ GIB, MIB = 1 << 30, 1 << 20
 @dataclass
 class Nfsd:
     ceiling: int = 128
+    allowed: int = pool.THREADS_MAX
     plan: PoolPlan = field(default_factory=lambda: PoolPlan.first(8, 8, 0.0))
     now_s: float = 0.0
     progress: int = 0
@@ -33,6 +34,7 @@ class Nfsd:
                 blocked=self.busy,
                 progress=self.progress,
                 ceiling=self.ceiling,
+                allowed=self.allowed,
             )
             self.plan = self.plan.after(sample)
             self.now_s = end_s if self.plan.look_in_s is None else self.now_s + self.plan.look_in_s
@@ -100,3 +102,10 @@ def test_pools_with_room_share_one_pace_and_a_crowded_one_keeps_its_own():
     assert [plan.rest_s(watched) for watched in (0, 1, 5, 64)] == [0.2, 0.2, 1, 2]
     crowded = PoolSample(now_s=1, threads=8, busy=6, blocked=6, progress=1, ceiling=8)
     assert plan.after(crowded).rest_s(64) == 0.2
+
+
+def test_a_busy_pool_shrinks_at_once_to_what_its_storage_allows_but_not_below_its_minimum():
+    nfsd = Nfsd()
+    assert nfsd.run(2, [64]).threads == 128
+    for nfsd.allowed, threads in ((20, 20), (2, 8)):
+        assert nfsd.run(3, [64]).threads == threads
