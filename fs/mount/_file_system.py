@@ -134,6 +134,10 @@ class FileSystem(MountPoint):
     def damaged(self) -> bool:
         return self.layer.has_failed() or super().damaged()
 
+    def is_overfull(self) -> bool:
+        """Returns whether it is `damaged` only because its snapshot pool has run out of space."""
+        return self.layer.is_overfull()
+
     def last_backups(self) -> dict[str, int]:
         """Returns the time of each job's last success, which is 0 if it has only failed so far."""
         found = {}

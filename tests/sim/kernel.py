@@ -342,6 +342,9 @@ class SimVolumeService(FakeService):
     def check_writes(self) -> None:
         """The simulated file system shuts down at a failed write, as XFS does when its log fails."""
 
+    def is_overfull(self) -> bool:
+        return False
+
     def damaged(self) -> bool:
         mount = self._kernel.mounts.get(self._name)
         return mount is not None and mount.broken

@@ -334,9 +334,9 @@ class Executor(BlockingCalls):
         after_refusal = self._refusals().write_check_is_due(began_s)
         if check_writes or after_refusal:
             self._made().file_system.check_writes()
-        if self._made().file_system.layer.is_overfull():
-            raise FileSystemDamaged("its snapshot pool has filled up; `hactl status` says how to make room")
         if self._made().file_system.damaged():
+            if self._made().file_system.is_overfull():
+                raise FileSystemDamaged("its snapshot pool has filled up; `hactl status` says how to make room")
             what = f"volume {self._volume}: its file system shut itself down after an error"
             raise FileSystemDamaged(f"{what}; if this recurs, {repair_advice(self._volume)}")
         if after_refusal:

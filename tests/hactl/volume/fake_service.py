@@ -17,6 +17,9 @@ class FakeService(SimpleNamespace):
     def call_clients(self, awaited):
         pass
 
+    def is_overfull(self):
+        return False
+
     def last_backups(self):
         return {}
 

@@ -137,7 +137,7 @@ class Space:
 
     def must_refuse(self, *, refusing: bool, reclaiming: bool) -> bool:
         """Applies to all clients, if no snapshot can be removed. A read-only export also refuses to reclaim a file that
-        is open for writing, and its locks, so a grace period goes on for as long as a cushion can end it safely."""
+        is open for writing, and its locks, so a grace period continues for as long as a cushion can end it safely."""
         metadata = METADATA_REFUSE + 5 if reclaiming else METADATA_RESUME if refusing else METADATA_REFUSE
         cushions = sum(map(bool, self.cushions))
         if self.state.metadata_percent >= metadata or (self.state.is_full and cushions < 2):

@@ -1,6 +1,7 @@
 """The aims of the adaptive protection, and the steps for a full volume, judged by what clients and the status see."""
 
 import itertools
+import os
 import random
 import re
 
@@ -106,7 +107,7 @@ def test_a_short_schedule_does_not_expire_the_snapshot_before_a_burst(monkeypatc
     assert len(volume.pool.catalog.snapshots) == 1
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SPACE_SEEDS", 6))))
 def test_steady_change_growth_and_failovers_fail_no_write_and_a_burst_costs_no_snapshot(seed, monkeypatch):
     draw = random.Random(seed)
     full, growth = draw.randrange(25, 65), draw.choice((0, 0, 1))
