@@ -12,7 +12,7 @@ from fs.mount.thin.catalog import Catalog
 from fs.mount.thin.changes import BURST_S, DAY_S
 from fs.mount.thin.protection import ADAPTIVE, Notes, Reason
 from fs.mount.thin.space import rules
-from fs.mount.thin.space.forecast import Forecast, forecast
+from fs.mount.thin.space.forecast import SpaceForecast, forecast
 from fs.mount.thin.space.rules import Space, reserve_blocks
 
 REPAIR = "see docs/manual/snapshots.md#a-damaged-pool"
@@ -39,7 +39,7 @@ class Advice:
     """Protected snapshots leave little space."""
 
     @cached_property
-    def forecast(self) -> Forecast | None:
+    def forecast(self) -> SpaceForecast | None:
         ages = {name: (self.unix_s - made_unix_s(name)) / DAY_S for name in self.catalog.devices}
         lasting = {Reason.HELD: math.inf, Reason.BURST: BURST_S / DAY_S, Reason.AGE: self._wanted_days}
         pinned = (lasting.get(why, 0) - ages[name] for name in ages for why in self.protections.get(name, ()))

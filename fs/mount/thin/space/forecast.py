@@ -12,7 +12,7 @@ from fs.mount.thin.space.rules import Space
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Forecast:
+class SpaceForecast:
     """All count days, and may be infinite."""
 
     history: float
@@ -21,7 +21,7 @@ class Forecast:
     until_full: float
 
 
-def forecast(space: Space, log: ChangeLog, unix_s: int, *, reach: float, pinned: float) -> Forecast | None:
+def forecast(space: Space, log: ChangeLog, unix_s: int, *, reach: float, pinned: float) -> SpaceForecast | None:
     """The oldest snapshot is `reach` days old, and those that are protected now stay so for `pinned` days. Returns
     None until most of a day has been measured."""
     if not log.entries or (known_s := unix_s - log.entries[0].unix_s) < WINDOW_S:
@@ -35,7 +35,7 @@ def forecast(space: Space, log: ChangeLog, unix_s: int, *, reach: float, pinned:
     spare = max(0, -space.shortfall)
     room = max(0, space.removable - space.shortfall)
     until_full = _days(room, growth + cost)
-    return Forecast(
+    return SpaceForecast(
         history=reach + _days(spare, cost),
         until_removal=_days(spare, growth + cost),
         until_full=until_full if until_full < pinned else max(pinned, _days(room, growth)),

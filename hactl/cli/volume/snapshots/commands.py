@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from fs.mount import snapshots
 from fs.mount.thin.catalog import REMOVE
@@ -41,20 +42,23 @@ for command in (*layer.COMMANDS, *protection.COMMANDS):
 @click.option(
     "--keep",
     type=click.IntRange(1, KEPT_MAX),
-    help="Number of snapshots to keep, not counting scheduled ones. Without it, the snapshot layer keeps "
-    f"{KEPT_MAX} and all protected ones, and {KEEP} classic LVM snapshots share their space equally.",
+    default=KEEP,
+    show_default=True,
+    help="Number of snapshots to keep, not counting scheduled ones. The default applies to classic LVM snapshots, "
+    f"which share their space equally. The snapshot layer otherwise keeps {KEPT_MAX}, and all protected ones.",
 )
 @click.option("--keep-all", is_flag=True, help="Remove no other snapshot. The command fails if there is no room.")
 @yes_option
 @plan_option
 @changing
-def snapshot_create(volume: str, keep: int | None, keep_all: bool, yes: bool, planning: bool) -> None:
+def snapshot_create(volume: str, keep: int, keep_all: bool, yes: bool, planning: bool) -> None:
     """Create a snapshot while clients use the volume.
 
     Example: hactl volume snapshot create v1 --keep 2
     """
-    is_classic, spare = look(volume)[1].snapshot_schedule is None, keep is None
-    keep = keep or (KEEP if is_classic else KEPT_MAX)
+    is_classic = look(volume)[1].snapshot_schedule is None
+    spare = click.get_current_context().get_parameter_source("keep") is ParameterSource.DEFAULT
+    keep = KEPT_MAX if spare and not is_classic else keep
     if keep > CLASSIC_MAX and is_classic:
         fail(f"--keep cannot exceed {CLASSIC_MAX} for classic LVM snapshots", Exit.USAGE)
     if keep_all and (surplus := _surplus(ask(volume, "list").snapshots, keep, spare=spare)):
