@@ -173,7 +173,8 @@ class ChangeLog:
         return self._onsets(self._places(unix_s - WINDOW_S, DAY_S))
 
     def _onsets(self, places: range) -> set[int]:
-        """Returns when the change first became considerable, and when it rose most."""
+        """Returns when the change first became considerable, when it first exceeded that of the same hour a day
+        earlier, and when it rose most."""
         times, blocks = self._columns
         if not (total := sum(blocks[places.start : places.stop])):
             return set()
@@ -183,8 +184,9 @@ class ChangeLog:
             if 2 * blocks[place] > 3 * before:
                 rises[place] = blocks[place] - before
         steepest = sorted(rises, key=rises.__getitem__)[-_ONSETS_MAX:]
-        first = next(place for place in places if 2 * len(places) * blocks[place] >= total)
-        return {times[first], *(times[place] for place in steepest if 32 * rises[place] >= total)}
+        large = [place for place in places if 2 * len(places) * blocks[place] >= total]
+        new = [at for at in large if blocks[at] > 2 * sum(self._within(times[at] - DAY_S - HOUR_S // 2, HOUR_S))]
+        return {times[at] for at in (large[0], *new[:1], *(at for at in steepest if 32 * rises[at] >= total))}
 
 
 def _merged(amounts: Iterable[Amount], snapshot_times: set[int], now_unix_s: int) -> tuple[Amount, ...]:

@@ -107,8 +107,9 @@ def test_a_short_schedule_does_not_expire_the_snapshot_before_a_burst(monkeypatc
     assert len(volume.pool.catalog.snapshots) == 1
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SPACE_SEEDS", 6))))
+@pytest.mark.parametrize("seed", sorted({15, *range(int(os.environ.get("SPACE_SEEDS", 4)))}))
 def test_steady_change_growth_and_failovers_fail_no_write_and_a_burst_costs_no_snapshot(seed, monkeypatch):
+    """With seed 15, the burst continues the nightly job at the same rate."""
     draw = random.Random(seed)
     full, growth = draw.randrange(25, 65), draw.choice((0, 0, 1))
     daily = draw.uniform(0.5, min(full / 4, (84 - full - 12 * growth) / 2.2))
