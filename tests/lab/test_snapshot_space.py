@@ -87,7 +87,7 @@ def lab(request, tmp_path_factory):
     kernel, fstype = request.param
     topology = tmp_path_factory.mktemp("lab") / "space.toml"
     topology.write_text(TOPOLOGY.format(kernel=kernel, fstype=fstype))
-    with served_lab("space61", str(topology)) as made:
+    with served_lab("space", str(topology)) as made:
         node, clients = made.hosts["n3"], "--clients 10.77.1.0/24,no_root_squash"
         options = f"--fs {fstype} --address 10.77.1.58/24 {clients} --snapshots --format --accept-risk"
         hactl(node, f"volume add v8 {disks(made, 'v8')} {options}")
