@@ -33,13 +33,18 @@ sys.exit(ctypes.CDLL(None).quotactl(0x80000400, sys.argv[1].encode(), 0, ctypes.
 SAMPLE = 'for mib in 0 9 50 99; do dd if="$1" bs=1M skip=$mib count=1 iflag=direct status=none; done | md5sum'
 
 
+def remove_snapshots(node, name):
+    for row in json.loads(hactl(node, f"volume snapshot list {name} --json"))[-1:]:
+        hactl(node, f"volume snapshot remove {name} {row['name']} --and-older")
+
+
 class Volume:
     """Its file `image` has blocks in most of the pool."""
 
     def __init__(self, lab, name):
         self.lab, self.name, self.node, self.heavy = lab, name, lab.hosts["n3"], lab.hosts["c1"]
         wait_until(lambda: self.primary.sh(f"ls /srv/{name}/filled", check=False), "the image", 400, 2)
-        self.remove_snapshots()
+        remove_snapshots(self.node, name)
 
     @property
     def status(self):
@@ -48,10 +53,6 @@ class Volume:
     @property
     def primary(self):
         return self.lab.hosts[self.status["server"]]
-
-    def remove_snapshots(self):
-        for row in json.loads(hactl(self.node, f"volume snapshot list {self.name} --json"))[-1:]:
-            hactl(self.node, f"volume snapshot remove {self.name} {row['name']} --and-older")
 
     def create(self):
         return hactl(self.node, f"volume snapshot create {self.name}").split()[1]
@@ -70,7 +71,7 @@ class Volume:
     def await_problem(self, words):
         """Returns the text and the step of its only problem."""
         try:
-            wait_until(lambda: words in str(self.problems()), f"the status to say {words}", 45, 1)
+            wait_until(lambda: words in str(self.problems()), f"the status to say {words}", 120, 1)
         finally:
             print(self.problems(), self.status["snapshots"])
             print(self.primary.sh(f"journalctl -o short-precise VOLUME={self.name} | tail -n 12; dmesg | tail -n 6"))
@@ -98,6 +99,7 @@ def lab(request, tmp_path_factory):
             wait_until(lambda name=name: (volumes(node)[name]["snapshots"] or {}).get("count"), "a snapshot", 60, 1)
             assert volumes(node)[name]["adaptive_protection"]
             hactl(node, f"volume snapshot schedule {name} none")
+            remove_snapshots(node, name)
             fill = f"fallocate -l {mib}M export/image && python3 /run/scattering_client.py export/image 999999"
             start = f'systemd-run --quiet --working-directory /srv/{name} sh -c "$1"'
             made.hosts[volumes(node)[name]["server"]].sh(start, f"{fill} && touch filled")

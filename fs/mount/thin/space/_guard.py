@@ -264,7 +264,10 @@ class SpaceGuard:
             self.error = str(error)
 
     def _read_if_due(self, space: Space) -> None:
-        if self.reclaiming or time.monotonic() < self._count_again_s:
+        """A count does not wait for its share of the time while the status needs it for its advice."""
+        is_awaited = self.is_squeezed and space.is_outdated and not self._uncountable
+        due_s = self._counted_s + _COUNT_EVERY_S if is_awaited else self._count_again_s
+        if self.reclaiming or time.monotonic() < due_s:
             return
         is_new = not set(space.listed) <= set(self._sharing.devices if self._sharing else ())
         if self._suspect or abs(time.time() - self.pool.notes.checked_unix_s) >= _CHECK_EVERY_S:
@@ -273,21 +276,15 @@ class SpaceGuard:
             self._read(self._count)
 
     def _is_outdated(self, space: Space) -> bool:
-        changed = abs(space.held - self._counted_blocks())
-        if space.listed and changed and time.monotonic() - self._counted_s >= HOUR_S:
+        if space.listed and time.monotonic() - self._counted_s >= HOUR_S and space.uncounted:
             return True
-        matters = self.is_short or self.is_squeezed or (space.protects and not space.is_counted)
-        return matters and changed > reserve_blocks(space.layout) // 4
+        return (self.is_short or self.is_squeezed or (space.protects and not space.is_counted)) and space.is_outdated
 
     @property
     def is_measured(self) -> bool:
         """Returns whether the change before the newest snapshot is known, as far as it can be."""
         newest = tuple(self.pool.catalog.devices.values())[-1:]
         return self._uncountable or not newest or self.pool.notes.changes.open_device in newest
-
-    def _counted_blocks(self) -> int:
-        listed = set(self.space.listed)
-        return sum(count for group, count in self._sharing.data.items() if group & listed) if self._sharing else 0
 
     @property
     def is_short(self) -> bool:

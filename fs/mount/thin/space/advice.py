@@ -119,6 +119,8 @@ class Advice:
                 gain = f", and frees up to {self._size(freed)} now" if freed >= self._wanted else ""
                 switch = f"`{command} protect {self.volume} --adaptive`"
                 return f"{grow}; otherwise {switch} shortens the history to what fits{gain}"
+        if self.space.is_outdated:
+            return f"{grow}; otherwise see what removing a snapshot would free with `{command} list {self.volume}`"
         if removal := self._removal():
             return f"{grow}; otherwise {removal}"
         return f"{grow}; deleted files free their space only when no protected snapshot has them"

@@ -105,6 +105,15 @@ class Space:
         return frees(self.sharing.data, self.unprotected, self.listed) if self.sharing else 0
 
     @property
+    def uncounted(self) -> int:
+        """How far the last count is from what the snapshots hold now."""
+        return abs(self.held - (frees(self.sharing.data, self.listed, self.listed) if self.sharing else 0))
+
+    @property
+    def is_outdated(self) -> bool:
+        return self.uncounted > reserve_blocks(self.layout) // 4
+
+    @property
     def protects(self) -> bool:
         return len(self.unprotected) < len(self.listed)
 

@@ -158,6 +158,18 @@ def test_the_clients_that_use_up_the_space_are_stopped_first_and_the_step_of_the
     assert promised == freed > 100 and not volume.snapshots.usage().problem and volume.write(range(60), "first")
 
 
+def test_the_status_promises_no_space_by_an_outdated_count_and_a_stopped_client_gets_a_new_one(monkeypatch):
+    volume = Volume(monkeypatch, 60)
+    volume.guard._count_again_s = float("inf")
+    with monkeypatch.context() as slow:
+        slow.setattr(volume.guard, "_count", lambda: None)
+        assert not volume.write(list(volume.files))
+    assert "frees" not in volume.snapshots.usage().step
+    volume.tend()
+    promised, freed = follow_step(volume)
+    assert promised == freed > 100
+
+
 def test_a_client_that_fills_the_volume_with_new_files_can_still_delete_them(monkeypatch):
     volume = Volume(monkeypatch, 50)
     volume.write(range(100))
