@@ -15,7 +15,7 @@ TOPOLOGY = """
 base = "default"
 luns.v1.size_mb = 1024
 luns.v8 = {{ size_mb = 8192, serial = "5fa1c0de8000000000000000000000008" }}
-volume = {{ snapshots = true, fs = "{fstype}" }}
+volume.snapshots = true
 timing = {{ overdue_ms = 5000, lease_ms = 5900, daemon_hang_ms = 6000 }}
 hosts.n1 = {{ kernel = "{kernel}", memory_mb = 1024 }}
 hosts.n2 = {{ kernel = "{kernel}", memory_mb = 1024 }}
@@ -84,10 +84,10 @@ class Volume:
     scope="module", params=[("6.1", "ext4"), ("6.12", "xfs")], ids=lambda chosen: "linux{}_{}".format(*chosen)
 )
 def lab(request, tmp_path_factory):
-    """The volumes are named after their GiB."""
+    """The volumes are named after their GiB, and v1 always has ext4."""
     kernel, fstype = request.param
     topology = tmp_path_factory.mktemp("lab") / "space.toml"
-    topology.write_text(TOPOLOGY.format(kernel=kernel, fstype=fstype))
+    topology.write_text(TOPOLOGY.format(kernel=kernel))
     with served_lab("space", str(topology)) as made:
         node, clients = made.hosts["n3"], "--clients 10.77.1.0/24,no_root_squash"
         options = f"--fs {fstype} --address 10.77.1.58/24 {clients} --snapshots --format --accept-risk"
@@ -140,7 +140,7 @@ def test_an_overwrite_stops_only_its_client_and_the_step_of_the_status_makes_roo
     assert volume.status["epoch"] == epoch
 
 
-@pytest.mark.only("ext4")
+@pytest.mark.only("6.12_")
 def test_a_restore_keeps_the_quotas_and_the_exported_directories_of_the_label(lab):
     volume, home = Volume(lab, "v1"), "/srv/v1/export/people/home"
     node, snapshot = volume.node, volume.create()

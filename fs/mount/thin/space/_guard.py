@@ -231,7 +231,9 @@ class SpaceGuard:
         """No snapshot can be removed."""
         is_blocked = space.protects or bool(self.error) or self.pool.notes.damaged
         is_squeezed = is_blocked and space.must_stop_writers(stopping=self.is_squeezed)
-        stopped = self.stopped | self._blame.culprits(space.reserve // 8) if is_squeezed else frozenset[str]()
+        # A new primary may have seen only the last few blocks go.
+        least = space.reserve // (64 if space.state.is_full and not self.stopped else 8)
+        stopped = self.stopped | self._blame.culprits(least) if is_squeezed else frozenset[str]()
         is_unexplained = space.state.is_full and not stopped
         refuse = is_unexplained or space.must_refuse(refusing=self.refusing, reclaiming=self.reclaiming)
         self._refuse(is_blocked and refuse, stopped, is_squeezed=is_squeezed)

@@ -158,6 +158,15 @@ def test_the_clients_that_use_up_the_space_are_stopped_first_and_the_step_of_the
     assert promised == freed > 100 and not volume.snapshots.usage().problem and volume.write(range(60), "first")
 
 
+def test_the_next_primary_stops_only_the_same_client_again(monkeypatch, caplog):
+    volume = Volume(monkeypatch, 60)
+    assert not volume.write(list(volume.files), speed=3)
+    volume.fail_over()
+    volume.tend()
+    assert not volume.write(list(volume.files)[::-1], speed=SIZE_MIB)
+    assert volume.refused == (False, {"c1"}) and "writes are refused" not in caplog.text
+
+
 def test_the_status_promises_no_space_by_an_outdated_count_and_a_stopped_client_gets_a_new_one(monkeypatch):
     volume = Volume(monkeypatch, 60)
     volume.guard._count_again_s = float("inf")
