@@ -272,7 +272,8 @@ class SpaceGuard:
         if self.reclaiming or time.monotonic() < due_s:
             return
         is_new = not set(space.listed) <= set(self._sharing.devices if self._sharing else ())
-        if self._suspect or abs(time.time() - self.pool.notes.checked_unix_s) >= _CHECK_EVERY_S:
+        is_unchecked = self._suspect or abs(time.time() - self.pool.notes.checked_unix_s) >= _CHECK_EVERY_S
+        if is_unchecked and not is_awaited:
             self._read(self._check)
         elif is_new or self._is_outdated(space):
             self._read(self._count)
