@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
@@ -174,6 +174,12 @@ class Access:
         return INSECURE in self.options
 
     @property
+    def keeps_root(self) -> bool:
+        """Whether root on a client can act as root. With Kerberos, it is an unknown user."""
+        is_squashed = {ROOT_SQUASH, ALL_SQUASH} & set(self.options) and self.anonymous[0] != 0
+        return not is_squashed and FLAVORS["sec=sys"] in (self.flavors or FLAVORS.values())
+
+    @property
     def allows_dormancy(self) -> bool:
         """`insecure` is the sign of NAT, behind which dormancy cannot follow a client that changes its address."""
         return not {NO_DORMANCY, INSECURE} & set(self.options)
@@ -207,6 +213,17 @@ class Access:
         replaced = (_INVALID_ID, 0) if ROOT_SQUASH in self.options else (_INVALID_ID,)
         first, *others = (gid if group in replaced else group for group in (claimed.gid, *claimed.groups))
         return Credential(uid if claimed.uid in replaced else claimed.uid, first, tuple(others))
+
+
+def left_out(rules: Iterable[Access], others: Sequence[Access]) -> Iterator[Access]:
+    """Yields the rules that may match a host which none of the others matches."""
+    for rule in rules:
+        if any(other.contains(rule) for other in others):
+            continue
+        parts = [other.network for other in others if other.network and rule.network and rule.contains(other)]
+        widest = {part for part in parts if not any(part.overlaps(p) and p.prefixlen < part.prefixlen for p in parts)}
+        if rule.network is None or sum(part.num_addresses for part in widest) < rule.network.num_addresses:
+            yield rule
 
 
 def new_owner(rules: Sequence[Access]) -> tuple[int, int]:
@@ -264,7 +281,7 @@ def _transport(word: str) -> str:
 def _anonymous_id(word: str) -> str:
     """Returns "" for the default. Old files have -2, which is the same as 4294967294."""
     found = _ID.fullmatch(word)
-    if not found or not -(2**31) <= int(found[2]) < 2**32 - 1 or int(found[2]) == -1:
+    if not found or not (0 <= int(found[2]) < _INVALID_ID or int(found[2]) == -2):
         raise ValueError(f"the option {word!r} needs a number from 0 to {2**32 - 2}")
     return "" if int(found[2]) == NOBODY else f"{found[1]}={int(found[2]) % 2**32}"
 

@@ -17,8 +17,9 @@ from posixpath import dirname
 from typing import NamedTuple
 
 from fs.kernel.words import quote, unquote
-from fs.rules.access import IGNORED, ROOT_SQUASH, Access, ClientKind, Network, as_chosen, chosen, options_of
-from fs.rules.table import INSIDE, NOWHERE, ROOT_FSID, Export, ExportTable, ancestry, moved, within
+from fs.rules.access import IGNORED, ROOT_SQUASH, Access, ClientKind, Network, as_chosen, chosen, left_out, options_of
+from fs.rules.effects import other_ways
+from fs.rules.table import INSIDE, NOWHERE, ROOT_FSID, SHELF_NAME, Export, ExportTable, ancestry, moved, within
 
 _TOKEN = re.compile(r'[ \t]+|\\\n|#[^\n]*|(?P<end>\n)|(?P<word>(?:"[^"\n]*"|\\(?!\n)|[^ \t\n"\\])+)|(?P<quote>")')
 _RULE = re.compile(r"([^()]*)(?:\(([^()]*)\))?")
@@ -285,7 +286,20 @@ def import_file(text: str, mount_point: str | None = None, present: Iterable[Exp
         else:
             exports.append(written.export(path, before.usual_directory(path)))
     table = ExportTable(exports)
+    check_names(table, before)
     return Imported(table.exports, tuple(dict.fromkeys(skipped)), (*warnings, *doubts(table)))
+
+
+def check_names(table: ExportTable, present: ExportTable) -> None:
+    """Raises ValueError if a new export has a reserved name. A label that has such an export stays valid."""
+    for export in table.exports:
+        old = present.at(export.path)
+        is_new = old is None or old.directory != export.directory
+        if is_new and SHELF_NAME in f"{export.path}{export.directory or ''}".split("/"):
+            raise ValueError(
+                f"{export.path} cannot be exported, because the name {SHELF_NAME} is reserved; "
+                "the option 'snapshots' shows the snapshots of an export at another path"
+            )
 
 
 def doubts(table: ExportTable) -> Iterator[str]:
@@ -310,6 +324,21 @@ def doubts(table: ExportTable) -> Iterator[str]:
             outer, *_ = table.around(dirname(export.path))
             if set(outer.access) != set(export.access):
                 yield f"clients of {outer.path} keep its rules in {export.path}, as on a plain kernel server"
+        if trusted := _unsquashed_only_in(export, table):
+            yield (
+                f"{export.path}: root on {trusted} can reach the files of all other exports with forged file handles; "
+                "give an export with no_root_squash a volume of its own"
+            )
+    yield from other_ways(table)
+
+
+def _unsquashed_only_in(export: Export, table: ExportTable) -> str | None:
+    """Returns a client whose root keeps its rights in this export, but not in all others."""
+    own = [rule for rule in export.access if rule.keeps_root]
+    for other in table.exports if own else ():
+        if other.directory and (rule := next(left_out(own, [each for each in other.access if each.keeps_root]), None)):
+            return rule.client
+    return None
 
 
 def _hidden_rules(export: Export) -> Iterator[tuple[Access, Access]]:

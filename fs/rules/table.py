@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from posixpath import commonpath, dirname, join, normpath, relpath
 
-from fs.rules.access import Access, ClientKind
+from fs.rules.access import Access, ClientKind, left_out
 
 ClientAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 Facts = Callable[[str], Collection[str]]
@@ -204,27 +204,34 @@ class ExportTable:
         return not export.inherit and self._changes_rights(export)
 
     def _changes_rights(self, export: Export) -> bool:
-        """A client arrives with the innermost enclosing rule that matches it, or with any of them below `inherit`."""
         if export.path not in self._changes:
-            enclosing = list(self.around(dirname(export.path)))
-            arrivals = [outer.ranked for outer in enclosing]
-            if not any(outer.inherit for outer in enclosing):
-                arrivals = [[rule for rules in arrivals for rule in rules]]
-            self._changes[export.path] = any(_may_differ(export.ranked, rules) for rules in arrivals)
+            self._changes[export.path] = any(
+                any(left_out(outer.access, export.access)) or _may_differ(export.ranked, outer.ranked)
+                for outer in self.in_force(dirname(export.path))
+            )
         return self._changes[export.path]
 
     def is_nested(self, node: str) -> bool:
         """Returns whether the node is a mount inside another export."""
         return node != "/" and self.directory_of(dirname(node)) is not None and self.is_mount(node)
 
-    def enclosing_rule(self, node: str, address: ClientAddress, facts: Facts) -> Access | None:
-        """Returns the rule that a client keeps when it enters a nested export that has none for it."""
-        for outer in self.around(dirname(node)) if self.is_nested(node) else ():
-            if moved(node, outer.path, outer.directory or "") != self.directory_of(node):
-                break  # The enclosing export does not contain that directory.
-            if rule := outer.rule_for(address, facts):
-                return rule
-        return None
+    @property
+    def pinned(self) -> list[str]:
+        """The directories between a nested mount and the mount around it. A client that renamed one would take the
+        nested directory away from its rules."""
+        above = {node for nested in filter(self.is_nested, self.nodes) for node in ancestry(dirname(nested))}
+        return sorted({self.directory_of(node) or "/" for node in above if not self.is_mount(node)})
+
+    def in_force(self, path: str) -> Iterator[Export]:
+        """The exports whose clients may use `path`: the innermost one, and those that it inherits from."""
+        for export in self.around(path):
+            yield export
+            if not export.inherit or self.is_mount(export.path):
+                return
+
+    def admitting(self, path: str, address: ClientAddress, facts: Facts) -> Export | None:
+        """Returns the innermost export that lets the client use `path`."""
+        return next((export for export in self.in_force(path) if export.rule_for(address, facts)), None)
 
     def leads_to_export(self, node: str, address: ClientAddress, facts: Facts) -> bool:
         """Whether an export or a shelf at or below the node admits the client. Rules without names are tried first."""

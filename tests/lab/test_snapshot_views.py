@@ -167,7 +167,7 @@ def test_an_export_with_its_snapshots_elsewhere_suits_ordinary_programs(lab, nod
             assert "Read-only" in client.sh(f"! touch {history}/new {history}/{name}/new 2>&1")
             with reading(client, f"{history}/{name}", "/run/data"):
                 move(lab)
-    assert client.sh("ls -A /mnt/v1/history/other") == ""
+    assert "not permitted" in client.sh("! ls -A /mnt/v1/history/other 2>&1")
     hactl(node, "export set v1 /data --snapshots none")
     with mounted(client, "/") as top:
         assert client.sh(f"rm -r {top}/data/* && ls -A {top}/data {top}/history | grep -v :").split() == ["other"]

@@ -28,6 +28,7 @@ from fs.nfs.exports import channel
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports._views import SnapshotViews
 from fs.nfs.exports.channel import CacheReply, ServedExports
+from fs.nfs.exports.views import SnapshotView
 from fs.rules.access import Access
 from fs.rules.table import ExportTable, Facts
 
@@ -72,6 +73,8 @@ class ExportResponder:
         self._channels: dict[str, int] = {}
         self._names = names
         self._read_only, self._stopped = False, frozenset[str]()
+        self._view_entries: dict[SnapshotView, dict[tuple[str, str], CacheReply]] = {}
+        """The entries for views that lack their nested exports. They belong to the background thread."""
         self._caches: int | None = None
         """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
@@ -149,7 +152,7 @@ class ExportResponder:
 
     def _build(self, table: ExportTable, *, running: bool, renew: bool = False) -> ServedExports:
         served = self._tree.build(table, renew=renew)
-        return self._views.open(served, self._flush, running=running) if self._views else served
+        return self._views.open(served, self._flush, self._expire, running=running) if self._views else served
 
     def _flush(self, *names: str) -> None:
         """May be called by any thread."""
@@ -163,10 +166,10 @@ class ExportResponder:
 
         def ask(facts: Facts) -> CacheReply:
             paths = _paths(self._served)
-            if wanted in self.table.separate_shelves and dirname(wanted) in paths:
-                shelf = join(paths[dirname(wanted)], basename(wanted))
+            shelf = join(paths.get(dirname(wanted), ""), basename(wanted))
+            if wanted in self.table.separate_shelves or (wanted in self.table.shelves and self._served.view_at(shelf)):
                 return channel.export_reply(name, shelf, self._offered(name), facts)
-            around = (paths.get(export.path, "") for export in self.table.around(wanted))
+            around = (paths.get(export.path, "") for export in self.table.in_force(wanted))
             replies = (channel.export_reply(name, each, self._offered(name), facts) for each in around)
             return next((reply for reply in replies if reply.rule), CacheReply((name, wanted)))
 
@@ -235,6 +238,7 @@ class ExportResponder:
     def _flush_replies(self) -> None:
         self._names.unwatch()
         self._flush(*channel.CACHES)
+        self._view_entries.clear()
 
     def _serve(self, cache: str, fd: int) -> None:
         try:
@@ -246,10 +250,21 @@ class ExportResponder:
             level = logging.INFO if expiry == channel.NEVER else logging.DEBUG  # A denied client may retry often.
             _log.log(level, "volume=%s export request %s %r -> %r", self._volume, cache, request, reply.line(expiry))
             self._write(cache, reply.line(expiry))
+            if reply.incomplete:
+                self._view_entries.setdefault(reply.incomplete, {})[reply.key] = reply
 
-        if request:
+        view = self._served.view_at(split(request)[1]) if request and cache == "nfsd.export" else None
+        if self._views and view and (completed := self._views.complete_for(view)):
+            # No reply would be right. The flush makes nfsd tell the client to repeat its request.
+            completed.add_done_callback(lambda _: self._background.soon(partial(self._flush, cache)))
+        elif request:
             name = split(request)[0]
             self._decide(lambda facts: channel.answer(cache, request, self._offered(name), facts), finish)
+
+    def _expire(self, view: SnapshotView) -> None:
+        """Each entry keeps its content, because a request that races with this write gets that."""
+        for reply in self._view_entries.pop(view, {}).values():
+            self._write("nfsd.export", reply.line(channel.EXPIRED))
 
     def _decide(
         self, ask: Callable[[Facts], CacheReply], finish: Callable[[CacheReply, int], None], *, first: bool = True
@@ -262,7 +277,8 @@ class ExportResponder:
             return names.fact(subject)
 
         reply = ask(facts)
-        if self._views and (node := self._served.nodes.get(reply.key[1])) and (shelves := self._views.prepare(node)):
+        view = self._served.view_at(reply.key[1])
+        if self._views and (shelves := self._views.prepare(view or self._served.nodes.get(reply.key[1]))):
             again = partial(self._decide, ask, finish, first=first)
             shelves.add_done_callback(lambda _: self._background.soon(again))
             return
@@ -274,7 +290,8 @@ class ExportResponder:
         awaited = subjects if not reply.admitted else untried if reply.rule else set()
         if names.defer(awaited, partial(self._decide, ask, finish, first=False)):
             return
-        if reply.admitted and self._channels:
+        # A client that a new name admits to an export must not find a negative entry for a mount in it.
+        if (reply.admitted or view or reply.key[1] in self._served.nodes) and self._channels:
             names.watch(subjects, self._flush_replies)
         finish(reply, channel.NEVER if reply.admitted else int(time.time()) + UNKNOWN_VALID_S)
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from fs.errors import Tolerated
 from fs.kernel import _libc
 from fs.kernel._directory import open_below
-from fs.nfs.exports._tree import FLAGS, bind, by_descriptor
+from fs.nfs.exports._tree import FLAGS, bind, bind_in_place, by_descriptor
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -57,10 +57,10 @@ class Shelf:
             return os.stat(name, dir_fd=self._descriptor).st_dev != os.fstat(self._descriptor).st_dev
         return True
 
-    def attach(self, name: str, root: Path, parts: Sequence[Part], draft: Path) -> None:
-        """Shows the snapshot whose exported directory is `root`, if it has the directory of the first part."""
+    def attach(self, name: str, root: Path, part: Part) -> None:
+        """Shows the snapshot whose exported directory is `root`, if it has the directory of the part."""
         with ExitStack() as opened:
-            if (source := _open_same(root, parts[0], opened)) is None:
+            if (source := _open_same(root, part, opened)) is None:
                 self.discard(name)
                 return
             if name in self.attached:
@@ -69,14 +69,33 @@ class Shelf:
                 os.mkdir(name, 0, dir_fd=self._descriptor)
                 self.entries.add(name)
             target = f"{by_descriptor(self._descriptor)}/{name}"
-            if parts[1:]:  # The mounts are put together elsewhere, so that no client sees one without its rules.
-                opened.callback(detach, str(draft))
-                _assemble(draft, source, root, parts[1:])
-                _libc.mount(str(draft), target, "none", _libc.MS_BIND | _libc.MS_REC)
-            else:
-                bind(source, opened.enter_context(_libc.Descriptor(os.open(target, _DIRECTORY))), target)
+            bind(source, opened.enter_context(_libc.Descriptor(os.open(target, _DIRECTORY))), target)
         self.attached.add(name)
-        os.utime(self._descriptor)  # Clients must look the name up again.
+        self.touch()
+
+    def touch(self) -> None:
+        """Makes clients look the entries up again."""
+        os.utime(self._descriptor)
+
+    def nest(self, name: str, root: Path, nested: Sequence[Part]) -> None:
+        """Mounts the nested exports in a view.
+
+        An earlier directory in the place of a nested export is hidden, because its rules are no longer known."""
+        view = Path(by_descriptor(self._descriptor), name)
+        for part in nested:
+            with ExitStack() as opened:
+                try:
+                    place = opened.enter_context(open_below(view, part.place, crossing=True))
+                except OSError as error:
+                    if error.errno not in _ABSENT:
+                        raise
+                    continue
+                if (old := _open_same(root, part, opened)) is None:
+                    _mount_empty(place)
+                elif os.path.sameopenfile(old, place):
+                    bind_in_place(place)
+                else:
+                    bind(old, place, f"{view}{part.place}")
 
     def detach(self, name: str) -> None:
         """Files that clients have open stay usable."""
@@ -103,26 +122,6 @@ def _open_same(root: Path, part: Part, opened: ExitStack) -> int | None:
             with _libc.Descriptor(os.open(part.live, _DIRECTORY)) as live:
                 return old if _libc.file_identity(old) == _libc.file_identity(live) else None
     return None
-
-
-def _assemble(draft: Path, source: int, root: Path, nested: Sequence[Part]) -> None:
-    """An earlier directory in the place of a nested export is covered, because its rules are no longer known."""
-    draft.mkdir(exist_ok=True)
-    detach(str(draft))
-    with open_below(draft, "/") as place:
-        bind(source, place, str(draft))
-    for part in nested:
-        with ExitStack() as opened:
-            try:
-                place = opened.enter_context(open_below(draft, part.place, crossing=True))
-            except OSError as error:
-                if error.errno not in _ABSENT:
-                    raise
-                continue
-            if (old := _open_same(root, part, opened)) is None:
-                _mount_empty(place)
-            else:
-                bind(old, place, f"{draft}{part.place}")
 
 
 def _mount_empty(place: int) -> None:

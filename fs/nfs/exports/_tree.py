@@ -15,7 +15,7 @@ import errno
 import hashlib
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from posixpath import basename, dirname
@@ -35,6 +35,7 @@ _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 OF_ONE_EXPORT = (errno.ENOTDIR, errno.ELOOP, errno.ENOENT, errno.EXDEV, errno.EPERM, errno.ENOSPC, errno.EDQUOT)
 """These errors must not keep the other exports from being served."""
 _TAKEN_WITHIN_S, _POLL_S = 10.0, 0.005
+_PINS = ".pins"
 
 
 class ExportTree:
@@ -51,6 +52,8 @@ class ExportTree:
         self._root: Path | None = None
         self._paths: dict[str, str] | None = None
         """The local path for each key of `nfsd.fh`, until the recorder is told."""
+        self._unannounced: set[str] = set()
+        """The directories that contain the nested mounts of a new tree."""
 
     def check(self, table: ExportTable, present: ExportTable) -> None:
         """Raises NotPossible if a new export could not be served. Changes nothing."""
@@ -91,7 +94,7 @@ class ExportTree:
         served = ServedExports(table=table, nodes={}, uuid=self._mount.uuid())
         layout = [(node, table.directory_of(node), table.is_mount(node), served.identity(node)) for node in table.nodes]
         shelves = [(export.path, export.snapshots) for export in table.exports if export.snapshots != INSIDE]
-        digest = hashlib.sha256(repr([*layout, *shelves]).encode()).hexdigest()[:12]
+        digest = hashlib.sha256(repr([*layout, *shelves, *table.pinned]).encode()).hexdigest()[:12]
         self._exists = True
         self._trees.mkdir(mode=0o700, exist_ok=True)
         paths = self._published()
@@ -147,7 +150,28 @@ class ExportTree:
             paths[self._key(served, node, found)] = moved(node, "/", str(root))
             if node == table.root:
                 paths[handle_key(0)] = moved(node, "/", str(root))
+        self._pin(root.with_suffix(_PINS), table.pinned)
+        self._unannounced = {table.directory_of(dirname(node)) or "/" for node in filter(table.is_nested, table.nodes)}
         return paths
+
+    def _pin(self, pins: Path, directories: Sequence[str]) -> None:
+        """Linux does not rename a directory that is a mount point anywhere. These mounts are beside the tree, so
+        clients do not see them."""
+        if not directories:
+            return
+        pins.mkdir()
+        with self._opened(str(self._mount.export), "/") as source, self._opened(str(pins), "/") as place:
+            bind(source, place, str(pins))
+        for directory in directories:
+            with Tolerated(*OF_ONE_EXPORT), self._opened(str(pins), directory) as place:
+                bind_in_place(place)
+
+    def _announce(self) -> None:
+        """Clients look a name up again only when its directory has changed. Until then, they would use a directory
+        that has become a mount with the file handles and the rule of the enclosing export."""
+        while self._unannounced:
+            with contextlib.suppress(OSError), self._opened(str(self._mount.export), self._unannounced.pop()) as found:
+                os.chown(by_descriptor(found), -1, -1)
 
     def _attach(self, root: Path, node: str, table: ExportTable) -> os.stat_result:
         """Puts one node into the tree, whose parent is there. Returns the status of its directory."""
@@ -198,8 +222,9 @@ class ExportTree:
             self._await_recorder()
             flush_handles()
         for tree in self._trees.iterdir():
-            if tree != self._root:
+            if tree.with_suffix("") != self._root:
                 _detach(tree)
+        self._announce()
         if self._root is None:
             self._trees.rmdir()
             self._exists = False
@@ -235,6 +260,11 @@ def bind(source: int, place: int, path: str) -> None:
     _libc.mount(by_descriptor(source), by_descriptor(place), "none", _libc.MS_BIND)
     _libc.mount("none", path, "none", _libc.MS_REMOUNT | _libc.MS_BIND | FLAGS)
     _libc.mount("none", path, "none", _libc.MS_PRIVATE)  # Later mounts must not propagate to the volume.
+
+
+def bind_in_place(place: int) -> None:
+    """Makes a directory a mount point. The new mount is private and has `FLAGS` if the one around it is and has."""
+    _libc.mount(by_descriptor(place), by_descriptor(place), "none", _libc.MS_BIND)
 
 
 def by_descriptor(fd: int) -> str:

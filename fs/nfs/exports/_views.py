@@ -4,8 +4,10 @@ Mounting every view would take the product of exports and snapshots. A failover 
 before the first client enters the export around it. nfsd asks the recorder about each file handle whose identity it
 does not know, and the request waits until this module has answered (`tracking/_view_paths.py`):
 
-- The handle of a view needs only that view. A client that was reading one therefore continues right after a failover.
-- The handle of a shelf needs all of its views. They are mounted one at a time, so that other requests come in between.
+- The handle of a shelf needs all of its views, but not the exports that are nested in them. The views are mounted one
+  at a time, so that other requests come in between. Clients get only the attributes of such an *incomplete* view.
+- The handle of a view needs only that view, with its nested exports. A client that was reading one therefore continues
+  right after a failover.
 
 All answers are withdrawn regularly. A view for which no client has asked again by the next time is unmounted.
 """
@@ -18,7 +20,7 @@ import os
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -42,6 +44,8 @@ _log = logging.getLogger(__name__)
 IDLE_S, CROWDED_IDLE_S = 600.0, 10.0
 CROWD = 300
 """With more views than this, idle ones go sooner. Every mount slows down all programs that read the list of mounts."""
+NESTED_MAX, COMPLETE_MIN = 800, 8
+"""A client that enters every snapshot causes at most this many mounts of nested exports, or complete views."""
 _SHELVES_AT_ONCE = 30
 
 
@@ -57,7 +61,7 @@ class SnapshotViews:
         self, volume: str, export: Path, run: Path, snapshots: SnapshotSource, background: BackgroundThread
     ) -> None:
         """`export` is the volume's directory for clients."""
-        self._volume, self._export, self._draft = volume, export, run / "view"
+        self._volume, self._export = volume, export
         self._snapshots, self._background, self._answers = snapshots, background, ViewPaths(str(run))
         self._queue, self._lock = CallQueue(), threading.Lock()
         self._pipe: int | None = None
@@ -65,6 +69,7 @@ class SnapshotViews:
         self.announce: Callable[[], None] = lambda: None
         """Is called after `is_shown` has become true, and BEFORE the first view is mounted. It may raise OSError."""
         self._flush: Callable[..., None] = lambda *caches: None
+        self._expire: Callable[[SnapshotView], None] = lambda view: None
         self._table = ExportTable(())
         self._paths: dict[str, str] = {}
         """The local path of each node."""
@@ -81,6 +86,9 @@ class SnapshotViews:
         """The snapshots that each shelf was asked for since the answers were withdrawn."""
         self._listed: set[str] = set()
         """The owners of the shelves that clients have been let into since then. These must stay complete."""
+        self._complete: dict[tuple[str, str], bool] = {}
+        """The owners and snapshots of the views that have got their nested exports, the one that was least recently
+        asked for first, and whether that was since the answers were withdrawn. Any thread may read it."""
         self._refused: set[str] = set()
         self._withdrawn_s = 0.0
 
@@ -100,16 +108,25 @@ class SnapshotViews:
         """A listed shelf gets one for each new snapshot."""
         return bool(self._listed) or any(shelf.attached for shelf in self._shelves.copy().values())
 
-    def open(self, served: ServedExports, flush: Callable[..., None], *, running: bool) -> ServedExports:
-        """Follows a new tree, or adopts what an earlier hactld has mounted. Requests for views wait until `serve`.
+    def open(
+        self,
+        served: ServedExports,
+        flush: Callable[..., None],
+        expire: Callable[[SnapshotView], None],
+        *,
+        running: bool,
+    ) -> ServedExports:
+        """Follows a new tree, or adopts what an earlier hactld has mounted, except for views that may be incomplete.
+        Requests for views wait until `serve`.
 
-        `flush` empties the named caches of nfsd, and any thread may call it. Unless nfsd is `running`, it must ask
-        about each mount of a tree, so the shelves can wait for `prepare`."""
+        `flush` empties the named caches of nfsd, and any thread may call it. The background thread calls `expire` for
+        a view that has become complete. Unless nfsd is `running`, it must ask about each mount of a tree, so the
+        shelves can wait for `prepare`."""
         self._serving = False
         with self._lock:
             self._mount_postponed(*self._postponed)  # Clients can still enter the old tree.
             self._close_shelves()
-            self._table, self._flush = served.table, flush
+            self._table, self._flush, self._expire = served.table, flush, expire
             self._paths = {node: path for path, node in served.nodes.items()}
             self._shelf_paths = {export.path: path for path, export in served.table.shelves.items()}
             self._nodes = views.nodes_on_shelves(served.table)
@@ -118,8 +135,13 @@ class SnapshotViews:
                 self._postponed.setdefault(views.mount_around(self._table, dirname(path)), []).append(owner)
             if running or self._table.plain:
                 self._mount_postponed(*self._postponed)
-            self._withdraw()
-        return replace(served, has_shelf=lambda owner: owner not in self._lacking)
+            nesting = (owner for owner in self._shelves if self._nodes[owner][1:])
+            self._unmount([(owner, name) for owner in nesting for name in self._shelves[owner].attached])
+        return replace(served, has_shelf=lambda owner: owner not in self._lacking, is_complete=self._is_complete)
+
+    def _is_complete(self, view: SnapshotView) -> bool:
+        nests = view.snapshot and len(self._nodes.get(view.owner, ())) > 1
+        return not nests or (view.owner, view.snapshot) in self._complete
 
     def serve(self, *earlier: ExportTable) -> None:
         """Must be called when nfsd uses the tree that was opened, and the trees of `earlier` tables are gone."""
@@ -132,15 +154,25 @@ class SnapshotViews:
             self._pipe = self._answers.listen()
             self._background.watch(self._pipe, partial(self._receive, self._pipe))
 
-    def prepare(self, node: str) -> Future[None] | None:
-        """Returns what must finish before a client may enter the node, or None. May be called by any thread."""
+    def prepare(self, place: str | SnapshotView | None) -> Future[None] | None:
+        """Returns what must finish before a client may enter a node or a shelf, or None. Any thread may call it."""
 
         def mount() -> None:
             with self._lock:
                 self._mount_postponed(around)
 
-        around = views.mount_around(self._table, node)
+        if isinstance(place, SnapshotView):
+            place = dirname(self._shelf_paths.get(place.owner, ""))
+        around = views.mount_around(self._table, place) if place else ""
         return self._queue.submit(mount) if around in self._postponed else None
+
+    def complete_for(self, view: SnapshotView) -> Future[None] | None:
+        """Completes a view if nfsd asks about a name in it because it was incomplete, and returns None otherwise.
+
+        That happens if one NFSv4 request goes from the shelf into the view. May be called by any thread."""
+        if view.node == view.owner or (view.node in self._nodes.get(view.owner, ()) and self._is_complete(view)):
+            return None
+        return self._queue.submit(self._answer, view._replace(node=view.owner).identity.hex())
 
     def refresh(self) -> Future[None]:
         """Follows the list of snapshots. It must be called regularly, by any thread."""
@@ -164,6 +196,7 @@ class SnapshotViews:
 
     def _close_shelves(self) -> None:
         shelves, self._shelves, self._known, self._postponed = self._shelves, {}, {}, {}
+        self._complete = {}
         for shelf in shelves.values():
             shelf.close()
 
@@ -190,6 +223,7 @@ class SnapshotViews:
         self._answers.withdraw_all()
         self._flush("nfsd.fh")
         self._examined, self._listed, self._withdrawn_s = defaultdict(set), set(), time.monotonic()
+        self._complete = dict.fromkeys(self._complete, False)
 
     def _receive(self, pipe: int) -> None:
         for identity in set(self._answers.questions(pipe)):
@@ -220,7 +254,7 @@ class SnapshotViews:
             self._mount_postponed(views.mount_around(self._table, dirname(self._shelf_paths[view.owner])))
         if view and (shelf := self._shelves.get(view.owner)):
             if view.snapshot:
-                self._examine(view.owner, view.snapshot)
+                self._enter(view.owner, view.snapshot)
                 place = moved(view.node, view.owner, join(shelf.path, view.snapshot))
                 path = place if view.snapshot in shelf.attached and os.path.isdir(place) else None
             elif lacking := set(names) - self._examined[view.owner]:
@@ -246,16 +280,63 @@ class SnapshotViews:
         """Gives the shelf its view of a snapshot, if it is to have one."""
         if name in self._examined[owner]:
             return
-        parts = [
-            Part(moved(node, owner, "/"), self._table.directory_of(node) or "/", self._paths.get(node))
-            for node in self._nodes[owner]
-        ]
         with self._snapshots.opened(name) as root:
             if root is None:
                 self._shelves[owner].discard(name)
             else:
-                self._shelves[owner].attach(name, root / self._export.name, parts, self._draft)
+                self._shelves[owner].attach(name, root / self._export.name, self._part(owner, owner))
+        if name not in self._shelves[owner].attached:
+            self._complete.pop((owner, name), None)
         self._examined[owner].add(name)
+
+    def _part(self, owner: str, node: str) -> Part:
+        return Part(moved(node, owner, "/"), self._table.directory_of(node) or "/", self._paths.get(node))
+
+    def _enter(self, owner: str, name: str) -> None:
+        """Gives the shelf a complete view of a snapshot, if it is to have one."""
+        shelf, nested, key = self._shelves[owner], self._nodes[owner][1:], (owner, name)
+        if nested and key not in self._complete:
+            self._make_room(len(nested))
+        self._examine(owner, name)
+        if not nested or name not in shelf.attached:
+            return
+        if key not in self._complete:
+            try:
+                with self._snapshots.opened(name) as root:
+                    if root is None:
+                        raise OSError(errno.EIO, f"snapshot {name} is no longer mounted")
+                    shelf.nest(name, root / self._export.name, [self._part(owner, node) for node in nested])
+            except OSError:
+                self._unmount([key])
+                raise
+            self._complete[key] = True
+            self._in_background(partial(self._expire, SnapshotView(owner, name, owner)))
+        self._complete = {other: asked for other, asked in self._complete.items() if other != key} | {key: True}
+
+    def _in_background(self, call: Callable[[], None]) -> None:
+        """Returns after the call, and so after any reply that the background thread had decided on before."""
+
+        async def run() -> None:
+            call()
+
+        self._background.submit(run()).result()
+
+    def _nested_count(self) -> int:
+        return sum(len(self._nodes[owner]) - 1 for owner, _ in self._complete)
+
+    def _make_room(self, count: int) -> None:
+        if len(self._complete) >= COMPLETE_MIN and self._nested_count() + count > NESTED_MAX:
+            self._unmount(list(self._complete)[: len(self._complete) // 2])
+
+    def _unmount(self, unused: Collection[tuple[str, str]]) -> None:
+        """No file handle may lead into a view while it loses its nested exports, so the answers go first."""
+        self._withdraw()
+        if unused:
+            self._complete = {key: asked for key, asked in self._complete.items() if key not in unused}
+            self._in_background(lambda: None)
+            for owner, name in unused:
+                self._shelves[owner].detach(name)
+            self._flush("nfsd.fh")  # The recorder may have read an answer just before it was withdrawn.
 
     def _refresh(self) -> None:
         names = set(self._snapshots.names())
@@ -267,20 +348,25 @@ class SnapshotViews:
         self._known = {name: known for name, known in self._known.items() if not name or name in names}
         for examined in self._examined.values():
             examined &= names
-        gone = [(shelf, name) for shelf in self._shelves.values() for name in shelf.entries - names]
-        for shelf, name in gone:
-            shelf.discard(name)
+        gone = [(owner, name) for owner, shelf in self._shelves.items() for name in shelf.entries - names]
+        for owner, name in gone:
+            self._complete.pop((owner, name), None)
+            self._shelves[owner].discard(name)
         if gone or is_late:  # The entries would keep a removed snapshot mounted, or refuse a late shelf.
             self._flush("nfsd.fh", "nfsd.export")
         for owner in self._listed:
             for name in sorted(names):
                 self._examine(owner, name)
+            # A client that lists the shelf again then takes the attributes of the views from there. Otherwise it would
+            # ask for them by their file handles, and each view would have to be complete.
+            if len(names) * (len(self._nodes[owner]) - 1) > CROWD:
+                self._shelves[owner].touch()
         self._unmount_idle()
 
     def _unmount_idle(self) -> None:
-        count = sum(len(shelf.attached) * len(self._nodes[owner]) for owner, shelf in self._shelves.items())
+        count = sum(len(shelf.attached) for shelf in self._shelves.values()) + self._nested_count()
         if count and time.monotonic() >= self._withdrawn_s + (IDLE_S if count <= CROWD else CROWDED_IDLE_S):
+            idle = {key for key, asked in self._complete.items() if not asked}
             for owner, shelf in self._shelves.items():
-                for name in shelf.attached - self._examined[owner]:
-                    shelf.detach(name)
-            self._withdraw()
+                idle |= {(owner, name) for name in shelf.attached - self._examined[owner]}
+            self._unmount(idle)

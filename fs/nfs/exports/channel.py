@@ -23,18 +23,20 @@ from typing import NamedTuple
 
 from fs.kernel.words import quote, split
 from fs.nfs.exports.views import SnapshotView
-from fs.rules.access import FLAGS, FLAVORS, INSECURE, READ_ONLY, Access
-from fs.rules.table import ExportTable, Facts, ancestry, client_address, fsid_number
+from fs.rules.access import ALL_SQUASH, FLAGS, FLAVORS, INSECURE, READ_ONLY, Access
+from fs.rules.table import INSIDE, ClientAddress, ExportTable, Facts, ancestry, client_address, fsid_number
 
 # When entries expire, in seconds since 1970. A change of the exports flushes the caches, and a request while hactld is
 # restarted would make a client wait.
-NEVER = 0x7FFFFFFF
+NEVER, EXPIRED = 0x7FFFFFFF, 1
 
 CACHES = ("auth.unix.ip", "nfsd.export")
 
 _DOMAIN = "client@"
 _NOHIDE, _NO_SUBTREE_CHECK, _FSID, _V4ROOT = 0x0200, 0x0400, 0x2000, 0x10000
 _FSID_NUM, _FSID_UUID16, _FSID_UUID16_INUM = 1, 6, 7
+_AUTH_TLS = 7
+"""A flavor that only the NULL procedure can have (RFC 9289)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +50,8 @@ class ServedExports:
     """That of the volume's file system."""
     has_shelf: Callable[[str], bool] = lambda export: False
     """Whether the shelf that the table gives to this export is mounted."""
+    is_complete: Callable[[SnapshotView], bool] = lambda view: True
+    """Whether the exports that are nested in this view are mounted. Otherwise clients get only its attributes."""
     read_only: bool = False
     """All writes are refused, whatever the rules allow."""
 
@@ -91,6 +95,8 @@ class CacheReply(NamedTuple):
     admitted: bool = False
     """Whether the client got all that it asked for."""
     rule: Access | None = None
+    incomplete: SnapshotView | None = None
+    """The entry must expire when this view gets its nested exports."""
 
     def line(self, expiry: int = NEVER) -> bytes:
         return (" ".join(quote(str(word)) for word in (*self.key, expiry, *self.content)) + "\n").encode()
@@ -148,25 +154,45 @@ def export_reply(name: str, path: str, served: ServedExports, facts: Facts) -> C
     hide everything else there."""
     address, node, table = client_address(name.removeprefix(_DOMAIN)), served.nodes.get(path), served.table
     if address is not None and (view := served.view_at(path)):
-        own = table.at(view.node)
-        if rule := (own and own.rule_for(address, facts)) or table.enclosing_rule(view.node, address, facts):
-            words = _export_words(rule, view.identity, _NOHIDE | FLAGS[READ_ONLY])
-            return CacheReply((name, path), words, admitted=True, rule=rule)
+        return _view_reply((name, path), view, address, served, facts)
     if address is None or node is None:
         return CacheReply((name, path))
     export = table.at(node)
     # Without this flag, an NFSv3 client of the enclosing export would stay in that one, and keep its rights.
     entered = (_NOHIDE if table.is_nested(node) else 0) | served.flags
-    rule = export.rule_for(address, facts) if export is not None and export.directory is not None else None
-    if rule is None and not table.leads_to_export(node, address, facts):
-        return CacheReply((name, path))
-    if rule := rule or table.enclosing_rule(node, address, facts):
+    if rule := export.rule_for(address, facts) if export is not None and export.directory is not None else None:
         return CacheReply((name, path), _export_words(rule, served.identity(node), entered), admitted=True, rule=rule)
+    if not table.leads_to_export(node, address, facts):
+        is_seen = table.is_nested(node) and table.admitting(dirname(node), address, facts)
+        return CacheReply((name, path), _refusal(served.identity(node)) if is_seen else ())
     used = {flavor for rule in table.access for flavor in rule.flavors} | {FLAVORS["sec=sys"]}
     # As with nfs-utils, root is not squashed there, so that the directory's mode does not keep it from its export.
     passage = Access.of("*", (READ_ONLY, INSECURE, *(word for word in FLAVORS if FLAVORS[word] in used)))
     words = _export_words(passage, served.identity(node), _V4ROOT | entered)
     return CacheReply((name, path), words, admitted=export is None or export.directory is None)
+
+
+def _view_reply(
+    key: tuple[str, str], view: SnapshotView, address: ClientAddress, served: ServedExports, facts: Facts
+) -> CacheReply:
+    table = served.table
+    export = table.admitting(view.node, address, facts)
+    # An export with `inherit` must not show snapshots to the clients of an enclosing one that hides its own.
+    is_shown = export and (export.path == view.node or export.snapshots == INSIDE)
+    if export and is_shown and (rule := export.rule_for(address, facts)):
+        incomplete = None if served.is_complete(view) else view
+        words = _export_words(rule, view.identity, _NOHIDE | FLAGS[READ_ONLY] | (_V4ROOT if incomplete else 0))
+        return CacheReply(key, words, admitted=True, rule=rule, incomplete=incomplete)
+    shelf = next(path for path, owner in table.shelves.items() if owner.path == view.owner)
+    is_seen = view.snapshot or table.admitting(dirname(shelf), address, facts)
+    return CacheReply(key, _refusal(view.identity) if is_seen else ())
+
+
+def _refusal(identity: int | bytes) -> tuple[object, ...]:
+    """An export that no request can use. After a negative reply, nfsd would let the client into the directory below
+    the mount, with the rule of the enclosing export (`nfsd_cross_mnt` in fs/nfsd/vfs.c)."""
+    words = _export_words(Access.of("*", (READ_ONLY, ALL_SQUASH)), identity, _NOHIDE | _V4ROOT)
+    return *words, "secinfo", 1, _AUTH_TLS, words[0]
 
 
 def _export_words(rule: Access, identity: int | bytes, more_flags: int = 0) -> tuple[object, ...]:

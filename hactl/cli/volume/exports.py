@@ -10,7 +10,7 @@ from typing import NotRequired, TypedDict, TypeVar, Unpack
 import click
 
 from fencing.label import SINCE, format_of
-from fs.rules import syntax
+from fs.rules import effects, syntax
 from fs.rules.access import Access, chosen
 from fs.rules.table import INSIDE, Export, ExportTable
 from hactl.cli import render
@@ -150,7 +150,8 @@ def _row(volume: VolumeStatus, one: Export) -> ExportRow:
 def export_add(volume: str, path: str, **options: Unpack[ExportOptions]) -> None:
     """Export a directory of a volume.
 
-    Clients mount it as ADDRESS:PATH. The directory is created if it does not exist.
+    Clients mount it as ADDRESS:PATH. The directory is created if it does not exist. Inside another export, only the
+    clients of the new one can use the directory.
 
     Example: hactl export add v1 /home '192.0.2.0/24(rw)' '*.example.com(ro)'
     """
@@ -227,7 +228,8 @@ def _present(table: ExportTable, path: str) -> Export:
 def export_remove(volume: str, path: str, clients: tuple[str, ...], **options: Unpack[ChangeOptions]) -> None:
     """Remove an export, or only some of its clients.
 
-    Clients lose their access at once. The directory and its files stay on the volume.
+    Clients lose their access at once. The directory and its files stay on the volume. A removed export that was nested
+    in another one gets the rules of that one.
 
     Example: hactl export remove v1 /home
     """
@@ -242,7 +244,12 @@ def export_remove(volume: str, path: str, clients: tuple[str, ...], **options: U
                 _warn([f"{old.path} has no client {gone.client}"])
             kept = tuple(rule for rule in kept if not _same_client(rule, gone))
         left = (replace(each, access=kept) if each is old else each for each in table.exports)
-        return ExportTable(each for each in left if each.access)
+        changed = ExportTable(each for each in left if each.access)
+        is_same_directory = changed.directory_of(old.path) == old.directory
+        if clients and is_same_directory and (others := effects.gaining(table, changed, old.path)):
+            why = f"without its last client, {old.path} would be open to {others} through the enclosing export"
+            fail(f"{why}; name no client if you want that. Nothing was changed", Exit.REFUSED)
+        return changed
 
     _change(volume, edit, options)
 
@@ -318,6 +325,7 @@ def _change_once(
     try:
         clients, exports = syntax.fields_of(edit(old), before.clients)
         new = syntax.table_of(clients, exports)
+        syntax.check_names(new, old)
     except ValueError as error:
         raise InvalidSetting(f"{error}. Nothing was changed") from error
     seen = exports_digest(before.clients, before.exports)
@@ -329,7 +337,7 @@ def _change_once(
     require_private_settings(before, change)
     steps = tuple(_differences(old, new)) or (same,)
     _warn(_without(syntax.doubts(new), syntax.doubts(old)))
-    _warn(f"clients must mount {each.path} again" for each in new.exports if _other_handles(old, new, each))
+    _warn(effects.consequences(old, new))
     if before.snapshot_schedule is None and new.separate_shelves.keys() - old.separate_shelves.keys():
         _warn([f"volume {name} has no snapshots to show before `hactl volume snapshot enable {name}`"])
     label_format = format_of(before.address, clients, exports)
@@ -362,14 +370,6 @@ def _differences(old: ExportTable, new: ExportTable) -> Iterable[str]:
     for each in new.exports:
         if (earlier := old.at(each.path)) != each:
             yield f"{'add' if earlier is None else 'set'} {syntax.line_of(each)}"
-
-
-def _other_handles(old: ExportTable, new: ExportTable, export: Export) -> bool:
-    """While an export is no mount, the clients of the enclosing export use it with the handles of that one."""
-    if (earlier := old.at(export.path)) is None:
-        return False
-    separated = not old.is_mount(export.path) and new.is_mount(export.path)
-    return separated or (earlier.directory, earlier.fsid) != (export.directory, export.fsid)
 
 
 def _await_change(before: VolumeStatus) -> None:

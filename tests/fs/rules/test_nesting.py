@@ -17,8 +17,13 @@ NET = "10.0.0.0/24"
     [
         (f"{NET}(rw)", f"{NET}(rw)", False),
         (f"{NET}(rw)", f"-fsid=7 {NET}(rw,sec=sys,no_dormancy) @staff(rw)", False),
+        (f"{NET}(rw)", "10.0.0.0/25(rw) 10.0.0.128/25(rw)", False),
+        (f"{NET}(rw)", "10.0.0.0/25(rw) 10.0.0.0/26(rw) 10.0.0.128/26(rw)", True),
+        (f"{NET}(rw)", "10.0.0.1(rw)", True),
+        (f"{NET}(rw) admin(rw)", f"{NET}(rw)", True),
+        (f"{NET}(rw)", "10.0.0.1(rw,inherit)", False),
         (f"{NET}(rw) admin(rw,no_root_squash) *", f"* admin(rw,no_root_squash) {NET}(rw)", False),
-        (f"{NET}(rw) 10.0.1.0/24(ro)", "10.0.0.1(rw) 10.0.2.0/24(rw,insecure) fd00::/8", False),
+        (f"{NET}(rw) 10.0.1.0/24(ro)", "10.0.0.1(rw) 10.0.2.0/24(rw,insecure) fd00::/8", True),
         (f"{NET}(rw)", f"{NET}(ro)", True),
         (f"{NET}(rw)", f"{NET}(rw,anonuid=7)", True),
         (f"{NET}(rw)", f"{NET}(rw,sec=krb5)", True),
@@ -29,12 +34,12 @@ NET = "10.0.0.0/24"
         (f"{NET}(rw)", f"-dir=/other {NET}(rw)", True),
     ],
 )
-def test_only_other_rights_or_another_directory_need_a_mount(outer, inner, mount):
+def test_only_fewer_clients_other_rights_or_another_directory_need_a_mount(outer, inner, mount):
     assert table_of((), [f"/a {outer}", f"/a/b {inner}"]).is_mount("/a/b") == mount
 
 
 def test_the_innermost_enclosing_rule_counts():
-    table = table_of([f"{NET},ro,root_squash"], [f"/a {NET}(rw)", "/a/b 10.0.0.1(rw)", "/a/c *(rw)", f"/d {NET}"])
+    table = table_of([f"{NET},ro,root_squash"], [f"/a {NET}(rw)", "/a/b 10.0.0.0/16(rw)", "/a/c *(rw)", f"/d {NET}"])
     assert [node for node in table.nodes if table.is_mount(node)] == ["/", "/a"]
     assert table_of((), [f"/ {NET}(ro)", f"/a {NET}(rw,inherit)", f"/a/b {NET}(rw)"]).is_mount("/a/b")
 
@@ -59,6 +64,13 @@ def test_a_client_that_walks_down_always_has_the_rights_of_its_innermost_rule(to
     for address in ADDRESSES:
         held = None
         for export in table.exports:
-            if rule := export.rule_for(address, lambda subject: FACTS.get(subject, ())):
-                held = rule if held is None or table.is_mount(export.path) else held
-                assert held.rights == rule.rights
+            rule = export.rule_for(address, lambda subject: FACTS.get(subject, ()))
+            held = rule if held is None or table.is_mount(export.path) else held
+            assert (held and held.rights) == (rule and rule.rights)
+
+
+def test_the_directories_that_lead_to_a_nested_mount_are_pinned():
+    table = table_of(
+        (), [f"/top -dir=/d {NET}", "/top/a/b/c -dir=/d/a/b/c one", f"/top/e/f -dir=/d/e/f {NET}", "/x/y *"]
+    )
+    assert table.pinned == ["/d/a", "/d/a/b"]

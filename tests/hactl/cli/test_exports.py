@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from fencing.label import Label, encode
+from fs.rules import effects, syntax
 from hactl.cli.volume import exports
 from hactl.protocol.changes import ChangeSettings
 from hactl.volume.settings import with_settings
@@ -106,6 +107,12 @@ def test_a_full_label_is_refused_while_a_failover_still_fits(primary: Primary) -
         ("add v1 /a host (rw)", 2, "every host"),
         ("add v1 /a * --dir ../a", 2, "'..'"),
         ("add v1 /a * --fsid root", 2, "fsid=0"),
+        ("add v1 /.snapshots *", 2, "reserved"),
+        ("add v1 /a/.snapshots/b * --dir b", 2, "reserved"),
+        ("add v1 /a * --dir .snapshots", 2, "reserved"),
+        ("set v1 / --dir /.snapshots/x", 2, "reserved"),
+        ("add v1 /a *(anonuid=-7)", 2, "from 0 to"),
+        ("add v1 /a --clients 10.0.0.1,anongid=-2147483648", 2, "from 0 to"),
         ("add v1 / *", 1, "already exported"),
         ("add v9 /a *", 2, "v9"),
         ("set v1 /a *", 1, "not exported"),
@@ -130,11 +137,43 @@ def test_nodes_of_an_older_release_are_not_left_behind(primary: Primary, formats
 
 
 def test_clients_must_mount_again_when_a_nested_export_stops_sharing_the_enclosing_one(primary: Primary) -> None:
-    export("add", "v1", "/a", "10.1.0.0/16(rw,no_root_squash)")
-    assert "again" not in export("set", "v1", "/a", "10.1.2.0/24(rw,no_root_squash)")
-    assert "clients must mount /a again" in export("remove", "v1", "/", "--plan")
+    same = "10.1.0.0/16(rw,no_root_squash)", "10.0.0.0/8(ro)"
+    assert "warning" not in export("add", "v1", "/a", *same)
+    assert "again" not in export("set", "v1", "/a", *same, "fd00::/8(ro)")
     assert "clients must mount /a again" in export("set", "v1", "/a", "10.1.2.0/24(ro)")
     assert "again" not in export("set", "v1", "/a", "10.1.2.0/24(rw)")
+
+
+def test_a_change_says_who_loses_access_and_who_gains_it(primary: Primary) -> None:
+    export("set", "v1", "/", "10.1.0.0/16(rw)")
+    said = export("add", "v1", "/db", "10.1.0.9(rw)", "10.2.0.9(rw)")
+    assert "lose access to /db: 10.1.0.0/16 (except 10.1.0.9)\n" in said and "clients must mount /db again" in said
+    assert "lose access to /db: 10.2.0.9\n" in export("remove", "v1", "/db", "10.2.0.9")
+    assert "lose access to /: 10.1.0.0/16\n" in export("remove", "v1", "/", "--plan")
+    before, refused = primary.label, run("export", "remove", "v1", "/db", "10.1.0.9")
+    assert (refused.exit_code, primary.label) == (1, before) and "would be open to 10.1.0.0/16" in refused.output
+    said = export("remove", "v1", "/db")
+    assert "gain access to /db" in said and "lose" not in said
+
+
+def test_an_export_whose_files_are_open_at_another_path_is_named_until_that_is_closed(primary: Primary) -> None:
+    assert "at /data/db" in export("add", "v1", "/db", "10.1.0.9(rw)", "--dir", "/data/db")
+    export("add", "v1", "/data/db", "10.1.0.9(rw)", "--fsid", "7")
+    assert not [*effects.other_ways(syntax.table_of(primary.label.clients, primary.label.exports))]
+
+
+def test_unsquashed_root_beside_other_exports_causes_a_warning(primary: Primary) -> None:
+    assert "volume of its own" not in export("set", "v1", "/", "10.1.0.0/16(rw)")
+    for rule in "10.1.0.9(rw,no_root_squash)", "10.1.0.9(rw,all_squash,anonuid=0)":
+        assert "volume of its own" in export("add", "v1", "/images", rule, "--plan")
+
+
+def test_a_label_that_exports_a_reserved_name_can_still_be_changed(primary: Primary, tmp_path) -> None:
+    primary.show(replace(primary.label, exports=("/.snapshots -dir=/.snapshots *(ro,root_squash)",)))
+    export("add", "v1", "/a", "*")
+    export("remove", "v1", "/.snapshots")
+    (tmp_path / "file").write_text("/.snapshots *")
+    assert "reserved" in run("export", "import", "v1", str(tmp_path / "file")).output
 
 
 def test_the_place_of_snapshots_needs_every_node_upgraded_and_stays_until_it_is_changed(primary: Primary) -> None:

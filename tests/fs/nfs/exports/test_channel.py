@@ -183,12 +183,23 @@ def flags(served, client, node):
 def test_an_nfs3_client_enters_a_nested_export_that_has_a_rule_for_it():
     served = tree("/a 10.0.0.0/24(rw)", "/a/b 10.0.0.1(ro)", "/a/c 10.0.0.1(ro,inherit)", "/d 10.0.0.1(ro)")
     assert [flags(served, "10.0.0.1", node) for node in ("/a", "/a/b", "/d")] == [0, NOHIDE | READ_ONLY, READ_ONLY]
-    assert flags(served, "10.0.0.2", "/a/b") is None
     assert flags(served, "10.0.0.1", "/a/c") == READ_ONLY
 
 
-def test_a_client_keeps_the_enclosing_rule_on_its_way_to_a_deeper_export_but_gets_no_other_directory():
+def is_refusal(found):
+    return found[-4:-1] == ["secinfo", "1", "7"]
+
+
+def test_a_client_of_the_enclosing_export_gets_an_entry_that_it_cannot_use_and_others_get_none():
+    served = tree("/a 10.0.0.0/24(rw)", "/a/b 10.0.0.1(rw)", "/a/c 10.0.1.1(rw)", "/a/d 10.0.0.1(rw,dir=/other)")
+    assert all(is_refusal(words(served, "10.0.0.2", node)) for node in ("/a/b", "/a/c", "/a/d"))
+    assert flags(served, "10.0.0.2", "/a/b") == NOHIDE | READ_ONLY | V4ROOT
+    assert words(served, "10.0.1.1", "/a/b") == []
+
+
+def test_a_client_only_passes_a_nested_export_on_its_way_to_a_deeper_one():
     entries = "/a 10.0.0.1(rw)", "/a/b/c 10.0.0.1(ro) 10.0.0.3(ro)"
-    same, other = tree(*entries, "/a/b b.example(ro)"), tree(*entries, "/a/b 10.0.0.2(rw,dir=/secret)")
-    assert flags(same, "10.0.0.1", "/a/b") == NOHIDE
-    assert flags(same, "10.0.0.3", "/a/b") == flags(other, "10.0.0.1", "/a/b") == NOHIDE | READ_ONLY | V4ROOT
+    for served in tree(*entries, "/a/b b.example(ro)"), tree(*entries, "/a/b 10.0.0.2(rw,dir=/secret)"):
+        for client in ("10.0.0.1", "10.0.0.3"):
+            assert flags(served, client, "/a/b") == NOHIDE | READ_ONLY | V4ROOT
+            assert not is_refusal(words(served, client, "/a/b"))

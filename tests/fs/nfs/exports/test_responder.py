@@ -145,13 +145,14 @@ def test_a_change_has_flushed_the_old_replies_when_it_returns(server: Server) ->
     assert (server.exports.admits("10.0.0.1"), server.exports.admits("10.0.0.2")) == (False, True)
 
 
-def test_a_mount_request_gets_the_innermost_export_that_admits_the_client(server: Server) -> None:
-    server.start("/a 10.0.0.0/24", "/a/b 10.0.0.1(rw)")
+def test_a_mount_request_gets_the_innermost_export_unless_that_one_inherits(server: Server) -> None:
+    server.start("/a 10.0.0.0/24", "/a/b 10.0.0.1(rw)", "/a/i 10.0.0.1(rw,inherit)")
 
     def locate(path: str, address: str) -> Located | None:
         return server.exports.locate(path, address).result(WITHIN_S)
 
-    inner, outer = locate("/a/b/c", "10.0.0.1"), locate("/a/b/", "10.0.0.2")
+    inner, outer = locate("/a/b/c", "10.0.0.1"), locate("/a/i/", "10.0.0.2")
     assert inner and (*inner[:4], inner.access.client) == ("client@10.0.0.1", "/a/b", "/t/a/b", ("c",), "10.0.0.1")
-    assert outer and (outer.path, outer.below, outer.access.client) == ("/t/a", ("b", "."), "10.0.0.0/24")
+    assert outer and (outer.path, outer.below, outer.access.client) == ("/t/a", ("i", "."), "10.0.0.0/24")
+    assert locate("/a/b", "10.0.0.2") is locate("/a/b/c", "10.0.0.2") is None
     assert locate("/a/..", "10.0.0.1") is locate("/ab", "10.0.0.1") is locate("/a", "10.9.0.1") is None

@@ -21,8 +21,10 @@ def served(table, has_shelf=lambda export: True):
 
 
 def options_at(path, client, exports):
-    words = export_reply(f"client@{client}", f"/t{path}", exports, no_facts).content
-    return {name for name, bit in FLAGS.items() if words[0] & bit} if words else None
+    reply = export_reply(f"client@{client}", f"/t{path}", exports, no_facts)
+    if not reply.content:
+        return None
+    return {name for name, bit in FLAGS.items() if reply.content[0] & bit} if reply.admitted else "refused"
 
 
 @pytest.mark.parametrize(
@@ -30,14 +32,30 @@ def options_at(path, client, exports):
     [
         ("10.0.0.1", "/a", {"ro"}),
         ("10.0.0.1", "/a/in", {"ro", "root_squash"}),
-        ("10.0.0.2", "/a/in", {"ro"}),
-        ("10.0.0.1", "/b", None),
-        ("10.0.1.1", "/a/in", None),
+        ("10.0.0.2", "/a", {"ro"}),
     ],
 )
 def test_a_snapshot_has_the_rules_of_its_export_and_is_read_only(client, node, options):
     for path in (f"{node}/.snapshots", f"{node}/.snapshots/{NAME}", f"{node[:2]}/.snapshots/{NAME}{node[2:]}"):
         assert options_at(path, client, served(TABLE)) == options
+
+
+@pytest.mark.parametrize(("client", "node"), [("10.0.0.1", "/b"), ("10.0.1.1", "/a/in"), ("10.0.0.2", "/a/in")])
+def test_a_client_that_cannot_enter_the_directory_around_a_shelf_does_not_see_it(client, node):
+    assert options_at(f"{node}/.snapshots", client, served(TABLE)) is None
+    assert options_at(f"{node}/.snapshots/{NAME}", client, served(TABLE)) == "refused"
+    assert options_at(f"{node[:2]}/.snapshots/{NAME}{node[2:]}", client, served(TABLE)) == "refused"
+
+
+@pytest.mark.parametrize(("place", "options"), [("inside", {"ro", "root_squash"}), ("none", "refused")])
+def test_inherit_shows_snapshots_to_the_clients_of_an_enclosing_export_that_shows_its_own(place, options):
+    table = syntax.table_of((), [f"/a -snapshots={place} 10.0.0.0/24(rw)", "/a/in -inherit 10.0.0.1(rw)"])
+    assert options_at("/a/in/.snapshots", "10.0.0.2", served(table)) == options
+
+
+def test_a_separate_path_inside_another_export_refuses_the_clients_of_that_one():
+    table = syntax.table_of(("10.0.0.0/24",), ["/a -snapshots=/old/a 10.0.0.1(rw)"])
+    assert options_at("/old/a", "10.0.0.2", served(table)) == "refused"
 
 
 def test_the_file_handles_of_snapshots_are_those_of_release_0_4_0():

@@ -23,14 +23,21 @@ NAMES = tuple(f"202612{day:02}T000000Z" for day in range(1, 31))
 
 class FakeShelf:
     def __init__(self, path):
-        self.path, self.entries, self.attached = path, set(), set()
+        self.path, self.entries, self.attached, self.nested = path, set(), set(), {}
 
     def attach(self, name, *_):
         os.makedirs(f"{self.path}/{name}", exist_ok=True)
         self.entries.add(name)
         self.attached.add(name)
 
+    def nest(self, name, root, nested):
+        self.nested[name] = len(nested)
+
+    def touch(self):
+        pass
+
     def detach(self, name):
+        self.nested.pop(name, None)
         self.attached.discard(name)
 
     def discard(self, name):
@@ -56,9 +63,15 @@ class Server:
         os.dup2(self._end.fileno(), self.recorder.channels[0])
         monkeypatch.setattr(_kernel, "os", type("os", (), {**vars(os), "read": staticmethod(self._read)}))
         self.views = SnapshotViews("v1", run / "export", run, self, self.background)
-        table = table_of((), [f"/e{number} *" for number in range(300)])
-        served = ServedExports(table=table, nodes={f"{run}{node}": node for node in table.nodes})
-        self.views.open(served, lambda *caches: self.flushed.extend(caches), running=False)
+        self.expired = []
+        self.open([f"/e{number} *" for number in range(300)])
+
+    def open(self, lines, *, running=False):
+        table = table_of((), lines)
+        served = ServedExports(table=table, nodes={f"{self.run}{node}": node for node in table.nodes})
+        return self.views.open(
+            served, lambda *caches: self.flushed.extend(caches), self.expired.append, running=running
+        )
 
     @staticmethod
     def _read(fd, size):
@@ -202,3 +215,43 @@ def test_closing_a_barrier_does_not_refuse_a_request_that_waits_for_its_view(ser
     server.ask("/e7", NAMES[0])
     assert server.round() is None and server.recorder.close_barrier(CLIENT)
     assert server.reply() == f"/e7/.snapshots/{NAMES[0]}"
+
+
+NESTING = ["/top *", *(f"/top/{number} 10.0.0.{number}" for number in range(100))]
+
+
+def nested(server):
+    return server.shelves[f"{server.run}/top/.snapshots"].nested
+
+
+def test_a_listing_mounts_no_nested_export_and_the_handle_of_a_view_mounts_only_its_own(server):
+    served, view = server.open(NESTING), SnapshotView("/top", NAMES[0], "/top")
+    server.views.serve()
+    server.ask("/top")
+    assert server.reply() == "/top/.snapshots" and len(server.mounted()) == len(NAMES)
+    assert not nested(server) and not served.is_complete(view)
+    server.ask("/top", NAMES[0])
+    server.reply()
+    assert nested(server) == {NAMES[0]: 100} and served.is_complete(view) and server.expired == [view]
+    server.open(NESTING, running=True)
+    assert not server.mounted() and not served.is_complete(view)
+
+
+def test_a_client_that_enters_every_snapshot_causes_a_limited_number_of_mounts(server):
+    served = server.open(NESTING)
+    server.views.serve()
+    for name in NAMES:
+        server.ask("/top", name)
+        assert server.reply() == f"/top/.snapshots/{name}"
+        assert name in nested(server) and sum(nested(server).values()) <= _views.NESTED_MAX
+        assert {each for each in NAMES if served.is_complete(SnapshotView("/top", each, "/top"))} == set(nested(server))
+
+
+def test_a_request_that_goes_through_the_shelf_into_a_view_completes_it(server):
+    server.open(NESTING)
+    server.views.serve()
+    export, file = (SnapshotView("/top", NAMES[0], node) for node in ("/top/7", "/top/file"))
+    assert server.views.complete_for(SnapshotView("/top", NAMES[0], "/top")) is None
+    server.views.complete_for(export).result()
+    assert nested(server) == {NAMES[0]: 100} and server.views.complete_for(export) is None
+    assert server.views.complete_for(file), "a negative reply would hide a file that exists"
