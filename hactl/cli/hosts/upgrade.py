@@ -10,6 +10,8 @@ from pathlib import Path
 import click
 
 from fencing.label import SINCE, format_of
+from fs.rules.effects import exclusions
+from fs.rules.syntax import table_of
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
@@ -19,6 +21,9 @@ from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.rolling import obstacle, order
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+
+EXCLUDES_SINCE = SINCE["handle_generation"]
+"""The releases that read this label format keep the clients of an enclosing export out of a narrower nested one."""
 
 
 @click.command()
@@ -40,10 +45,12 @@ def upgrade(package: Path | None, check: bool) -> None:
         fail("give either a PACKAGE or --check", Exit.USAGE)
     state = call(GetStatus())
     if package is None:
+        _warn_of_nested_exports(state)
         _show(state)
         raise click.exceptions.Exit(0)
     here, installed = Remote(os.uname().nodename), False
-    _check_volumes(_label_format_of(package, here), state)
+    _check_volumes(label_format := _label_format_of(package, here), state)
+    _warn_of_nested_exports(state, label_format)
     try:
         version = here.run(shlex.join(["dpkg-deb", "--field", str(package.resolve()), "Version"])).strip()
         _check_downgrade(version, order(state))
@@ -92,6 +99,17 @@ def _check_volumes(label_format: int, state: ClusterStatus) -> None:
             "Nothing was installed; see docs/manual/upgrade.md#downgrade",
             Exit.REFUSED,
         )
+
+
+def _warn_of_nested_exports(state: ClusterStatus, label_format: int = EXCLUDES_SINCE) -> None:
+    """The package's preinst does this for the command of an older release."""
+    excludes = label_format >= EXCLUDES_SINCE
+    if all((node.label_format >= EXCLUDES_SINCE) == excludes for node in state.nodes if node.label_format):
+        return
+    for volume in state.volumes:
+        for path, clients in exclusions(table_of(volume.clients, volume.exports)):
+            what = f"these clients {'lose' if excludes else 'gain'} access to the nested export {path}: {clients}"
+            click.echo(f"warning: volume {volume.name}: {what}", err=True)
 
 
 def _check_downgrade(version: str, names: list[str]) -> None:

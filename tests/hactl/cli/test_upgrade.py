@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 from dataclasses import replace
@@ -190,3 +191,53 @@ def test_a_package_that_cannot_serve_a_volume_is_not_installed(daemon, monkeypat
 
 def test_the_status_has_the_label_format_although_an_older_node_reports_none():
     assert state(n1=node(volume()), n2=node(volume(label_format=11))).volumes[0].label_format == 11
+
+
+NESTED = [
+    "/db 10.0.0.9(rw)",
+    "/db/logs 10.0.0.9(ro) 10.0.0.8(ro)",
+    "/wide 10.0.0.0/8(ro) fd00::/8",
+    "/wide/named *.example",
+    "/old -inherit 10.0.0.9(rw)",
+    "/old/part 10.0.0.9(rw)",
+    "/all *",
+]
+NARROWER = {"/db", "/wide/named", "/old/part"}
+
+
+def with_nested_exports(daemon, formats):
+    shown = encode(WELL)
+    shown["volumes"] = [shown["volumes"][0] | {"clients": ["10.0.0.0/24"], "exports": NESTED}]
+    shown["nodes"] = [row | {"label_format": number} for row, number in zip(shown["nodes"], formats, strict=True)]
+    daemon["status"] = {"ok": True, "result": shown}
+    return shown
+
+
+@pytest.mark.parametrize(("formats", "named"), [([13, 12, 12], NARROWER), ([13, 13, 13], set())])
+def test_the_nested_exports_that_an_upgrade_closes_are_named(daemon, formats, named):
+    with_nested_exports(daemon, formats)
+    assert set(re.findall(r"lose access to the nested export (\S+):", run("upgrade", "--check").output)) == named
+
+
+@pytest.mark.parametrize(
+    ("formats", "accepted", "named"),
+    [([12] * 3, False, NARROWER), ([12] * 3, True, set()), ([13, 12, 12], False, set())],
+)
+def test_the_package_is_not_installed_on_the_first_node_until_that_is_accepted(
+    daemon, tmp_path, formats, accepted, named
+):
+    """`systemctl` and the installed `hactl` are stand-ins."""
+    (tmp_path / "status").write_text(json.dumps(with_nested_exports(daemon, formats)))
+    (tmp_path / "export").write_text(run("export", "list", "--json").output)
+    for tool, body in (("systemctl", "echo --timeout 60"), ("hactl", f'cat "{tmp_path}/$1"')):
+        (tmp_path / tool).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / tool).chmod(0o755)
+    if accepted:
+        (tmp_path / "hactl-nested-exports-accepted").touch()
+    script = (Path(__file__).parents[3] / "deploy/debian/hactl.preinst").read_text()
+    script = script.replace("/run/systemd/system", "/").replace("/run/", f"{tmp_path}/")
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    done = subprocess.run(
+        ["sh", "-c", script, "", "upgrade"], env=environment, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, set(re.findall(r"v1:([\w/]+)", done.stderr))) == (bool(named), named)
