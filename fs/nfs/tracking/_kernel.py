@@ -55,6 +55,9 @@ class KernelNfsd:
         self._waiting: dict[bytes, float] = {}
         """The requests for views that hactld has yet to mount, and when each is given up."""
         self._ask_again_s = 0.0
+        self._listener: int | None = None
+        """Keeps hactld's channel open if there is a tree. 30 s after that was closed, nfsd would stop waiting for
+        replies, and let clients into a nested export with the rule of the enclosing one."""
         self._paths = self._read_paths()
 
     def take_paths(self) -> None:
@@ -68,6 +71,8 @@ class KernelNfsd:
         rows = []
         with suppress(FileNotFoundError), open(f"{self._run}/{PATHS}", "rb") as file:
             rows = [line.rpartition(b" ") for line in file.read().splitlines()]
+            if rows and self.channels and self._listener is None:
+                self._listener = os.open(f"{os.path.dirname(_CACHE)}/nfsd.export/channel", os.O_WRONLY | os.O_CLOEXEC)
         return {key: path for key, _, path in rows} or {_ROOT: self._export}
 
     def export_path(self, key: bytes) -> str | None:
