@@ -68,7 +68,7 @@ def other_ways(table: ExportTable) -> Iterator[str]:
             if not (export.directory and other.directory and within(export.directory, other.directory)):
                 continue
             path = moved(export.directory, other.directory, other.path)
-            if table.at(path) or next(table.around(path)) is not other:
+            if table.at(path) or next(table.around(path), None) is not other:
                 continue
             if clients := _only_in(_rules_at(table, path), export.access):
                 yield (

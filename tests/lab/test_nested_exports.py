@@ -40,6 +40,8 @@ OPTIONS = {
     "/a/b/deep": "-snapshots=/history",
 }
 DIRECTORIES = sorted({*RULES, "/plain", "/db/inner", "/a/b"})
+MOUNTED = ("/", "/db", "/db/inner", "/db/logs", "/wide", "/old")
+OK, WRONG_FLAVOR = "0", "10016"
 REFUSALS = {"EACCES", "EPERM", "ENOENT", "ESTALE", "EROFS", "521"}
 """The last one is EBADHANDLE, which NFSv3 clients get in a passage."""
 
@@ -102,7 +104,7 @@ def expected(host, version, top, path, owner):
             for each in steps
             if not rights(host, each, top) and (version == "3" or (owner and inside(each, owner)))
         ]
-    found = None if closed else rights(host, path, "/old" if host == OUTSIDER else top)
+    found = None if closed else rights(host, path, top if version == "3" else "/")
     return "ro" if found and owner else found
 
 
@@ -110,7 +112,7 @@ def differences(lab, snapshot):
     client = lab.hosts["c1"]
     client.command.put({"/run/walking_client.py": HERE / "walking_client.py"})
     client.sh("udevadm control --stop-exec-queue")  # It would start a worker for each of hundreds of mounts.
-    visits = [(host, version, top) for host in NAMESPACES for version in ("4.2", "3") for top in (*RULES, "/db/inner")]
+    visits = [(host, version, top) for host in NAMESPACES for version in ("4.2", "3") for top in MOUNTED]
     plan = [(NAMESPACES[host], version, top, [way for way, *_ in ways(top, snapshot)]) for host, version, top in visits]
     done = client.command.run(["python3", "/run/walking_client.py"], input=json.dumps(plan).encode(), timeout_s=300)
     client.sh("udevadm control --start-exec-queue")
@@ -133,6 +135,16 @@ def differences(lab, snapshot):
     assert min(counts.values()) > 20
 
 
+def in_one_request(client, snapshot):
+    """No client has entered these views yet, so they lack their nested exports."""
+    client.command.put({"/run/compound_client.py": HERE / "compound_client.py"})
+    with mounted(client, "/") as top:
+        client.sh(f"ls {top}/.snapshots {top}/wide/.snapshots", timeout_s=90)
+    for path, wanted in (f"/.snapshots/{snapshot}/db/file", WRONG_FLAVOR), (f"/wide/.snapshots/{snapshot}/file", OK):
+        if (status := client.sh(f"python3 /run/compound_client.py {path}", timeout_s=90)) != wanted:
+            yield f"one request for {path} gets {status}, not {wanted}"
+
+
 def test_each_client_gets_what_the_rules_say_on_every_path(lab):
     made = {"/db/kept" if path == "/alias" else path: path for path in DIRECTORIES}
     script = "; ".join(f"install -dm 777 .{place}; echo {path} >.{place}/file" for place, path in made.items())
@@ -140,7 +152,8 @@ def test_each_client_gets_what_the_rules_say_on_every_path(lab):
     snapshot = create(lab.hosts["n3"])
     with extra_clients(LabStage(lab), len(NAMESPACES)):
         replace_exports(lab, map(line, RULES))
-        assert not (found := list(differences(lab, snapshot))), "\n".join(found)
+        found = [*in_one_request(lab.hosts["c1"], snapshot), *differences(lab, snapshot)]
+        assert not found, "\n".join(found)
 
 
 @contextmanager
@@ -203,7 +216,6 @@ while len(manage("list").snapshots) < 64:
     manage("create")
 """
 OTHER = "v2 n1:/dev/ubdc n2:/dev/ubdc --witness n3 --address 10.77.1.51/24 --clients 10.77.1.0/24,no_root_squash"
-WRONG_FLAVOR = "10016"
 
 
 class Crowd:
@@ -246,17 +258,17 @@ def test_listing_64_snapshots_of_100_exports_takes_at_most_three_times_as_long_a
     assert "does not finish" not in crowd.primary.sh("journalctl -u hactld")
 
 
-def test_only_a_snapshot_that_a_client_enters_gets_its_nested_exports(crowd):
+def test_a_client_that_asks_about_every_snapshot_causes_a_limited_number_of_mounts(crowd):
+    """A client that has forgotten the attributes of the views asks for them by their file handles."""
     client = crowd.client
-    client.command.put({"/run/compound_client.py": HERE / "compound_client.py"})
     crowd.listing_s(100)
     with mounted(client, "/", "4.2,actimeo=20") as top:
-        client.sh(f"ls -l {top}/.snapshots; sleep 21; ls -l {top}/.snapshots", timeout_s=200)
-        assert crowd.mounts() == 64
-        *_, older, newest = client.sh(f"ls {top}/.snapshots").split()
-        for path, status in (f"{older}/many/7", WRONG_FLAVOR), (f"{newest}/file", "0"):
-            assert client.sh(f"python3 /run/compound_client.py /.snapshots/{path}", timeout_s=90) == status
+        client.sh(f"ls -l {top}/.snapshots; sleep 21", timeout_s=200)
         writer = WritingClient(client, "/mnt/v2/records")
-        print(client.sh(f"bash -c 'time ls {top}/.snapshots/*/many' 2>&1 | tail -3", timeout_s=300))
-        assert writer.end()["acknowledged"] and crowd.mounts() < 1000
-        assert "not permitted" in client.sh(f"! ls {top}/.snapshots/{newest}/many/7 2>&1")
+        print(
+            "seconds of the second listing:",
+            client.sh('python3 -c "$1" "$2"', LIST, f"{top}/.snapshots", timeout_s=300),
+        )
+        assert writer.end()["acknowledged"] and 64 < crowd.mounts() < 1000
+        oldest = client.sh(f"ls {top}/.snapshots").split()[1]
+        assert "not permitted" in client.sh(f"! ls {top}/.snapshots/{oldest}/many/7 2>&1")

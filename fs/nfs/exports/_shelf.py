@@ -71,11 +71,7 @@ class Shelf:
             target = f"{by_descriptor(self._descriptor)}/{name}"
             bind(source, opened.enter_context(_libc.Descriptor(os.open(target, _DIRECTORY))), target)
         self.attached.add(name)
-        self.touch()
-
-    def touch(self) -> None:
-        """Makes clients look the entries up again."""
-        os.utime(self._descriptor)
+        os.utime(self._descriptor)  # Clients must look the name up again.
 
     def nest(self, name: str, root: Path, nested: Sequence[Part]) -> None:
         """Mounts the nested exports in a view.

@@ -357,10 +357,6 @@ class SnapshotViews:
         for owner in self._listed:
             for name in sorted(names):
                 self._examine(owner, name)
-            # A client that lists the shelf again then takes the attributes of the views from there. Otherwise it would
-            # ask for them by their file handles, and each view would have to be complete.
-            if len(names) * (len(self._nodes[owner]) - 1) > CROWD:
-                self._shelves[owner].touch()
         self._unmount_idle()
 
     def _unmount_idle(self) -> None:

@@ -183,8 +183,7 @@ def _view_reply(
         incomplete = None if served.is_complete(view) else view
         words = _export_words(rule, view.identity, _NOHIDE | FLAGS[READ_ONLY] | (_V4ROOT if incomplete else 0))
         return CacheReply(key, words, admitted=True, rule=rule, incomplete=incomplete)
-    shelf = next(path for path, owner in table.shelves.items() if owner.path == view.owner)
-    is_seen = view.snapshot or table.admitting(dirname(shelf), address, facts)
+    is_seen = view.snapshot or table.admitting(served.nodes[dirname(key[1])], address, facts)
     return CacheReply(key, _refusal(view.identity) if is_seen else ())
 
 

@@ -33,9 +33,6 @@ class FakeShelf:
     def nest(self, name, root, nested):
         self.nested[name] = len(nested)
 
-    def touch(self):
-        pass
-
     def detach(self, name):
         self.nested.pop(name, None)
         self.attached.discard(name)
