@@ -75,10 +75,10 @@ def test_changes_take_effect_while_a_client_writes_and_the_volume_stays(site: Si
 
 
 def test_a_nested_export_with_the_same_rights_is_an_ordinary_directory_and_keeps_its_file_handles(site: Site) -> None:
-    site.export(f"add v1 /same '{C1}(rw,no_root_squash,anonuid=7)'")
+    site.export("add v1 /same '10.77.1.0/24(rw,no_root_squash,anonuid=7)'")
     assert site.mounts("/same", "/mnt/same")
     writer = WritingClient(site.client, "/mnt/same/records")
-    site.export(f"set v1 /same '{C1}(rw,no_root_squash)'")
+    site.export("set v1 /same '10.77.1.0/24(rw,no_root_squash)'")
     site.client.sh("echo 2 >/proc/sys/vm/drop_caches")  # It remembers that the directory was another file system.
     assert site.works("cd /mnt/v1; touch one; ln one same/two; test $(stat -c %d .) = $(stat -c %d same/.)")
     assert site.works("rm /mnt/same/two /mnt/v1/one") and writer.end()["acknowledged"]

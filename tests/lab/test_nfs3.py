@@ -92,10 +92,10 @@ def test_only_unprivileged_processes_hold_the_sockets_and_a_killed_one_is_replac
 def test_mounts_and_nested_exports_give_a_client_only_the_rights_of_its_rule(lab: Lab) -> None:
     client, node = lab.hosts["c1"], server(lab)
     node.sh(
-        "mkdir /srv/v1/export/pub; cd /srv/v1/export/pub; mkdir -p secret/sub ro theirs/deep ../elsewhere"
-        " && chmod 777 . ro theirs theirs/deep ../elsewhere secret/sub && chmod 700 secret"
-        " && touch secret/sub/file ../elsewhere/marker && ln -s theirs relative && ln -s /pub/ro absolute"
-        " && ln -s secret/sub sneak"
+        "mkdir /srv/v1/export/pub; cd /srv/v1/export/pub; mkdir -p secret/sub ro theirs/deep ../elsewhere open"
+        " && chmod 777 . ro open theirs theirs/deep ../elsewhere secret/sub && chmod 700 secret"
+        " && touch secret/sub/file ../elsewhere/marker && ln -s open relative && ln -s /pub/ro absolute"
+        " && ln -s secret/sub sneak && ln -s theirs closed"
     )
     exports = {
         "/pub": f"{CLIENT}(rw)",
@@ -119,13 +119,14 @@ def test_mounts_and_nested_exports_give_a_client_only_the_rights_of_its_rule(lab
         ("/pub/sneak",): "access denied",
         ("/pub/missing",): "No such file",
         ("/pub/relative",): "done",
+        ("/pub/closed",): "access denied",
         ("/pub/absolute",): "Read-only",
         ("/pub", "touch ro/new"): "Read-only",
         ("/pub", "ls moved/marker && touch moved/new"): "Read-only",
-        ("/pub", "touch theirs/other"): "done",
-        ("/pub", "touch theirs/deep/new"): "Read-only",
-        ("/pub/theirs", "touch deep/new"): "Read-only",
-        ("/pub/foreign", "ls"): "done",
+        ("/pub", "! touch theirs/other && ! ls foreign"): "done",
+        ("/pub/theirs",): "access denied",
+        ("/pub/theirs/deep",): "Read-only",
+        ("/pub/foreign", "ls"): "access denied",
         ("/", "touch pub/ro/new"): "Read-only",
     }
     try:
