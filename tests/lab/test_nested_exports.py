@@ -148,7 +148,7 @@ def in_one_request(client, snapshot):
 def test_each_client_gets_what_the_rules_say_on_every_path(lab):
     made = {"/db/kept" if path == "/alias" else path: path for path in DIRECTORIES}
     script = "; ".join(f"install -dm 777 .{place}; echo {path} >.{place}/file" for place, path in made.items())
-    server(lab).sh(f"set -e; cd /srv/v1/export; {script}")
+    server(lab).sh(f"set -e; cd /srv/v1/export; mkdir alias; {script}")
     snapshot = create(lab.hosts["n3"])
     with extra_clients(LabStage(lab), len(NAMESPACES)):
         replace_exports(lab, map(line, RULES))
