@@ -26,24 +26,37 @@ _NOTHING_TO_EXCHANGE = (errno.ENOENT, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSU
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def write(path: Path, text: str, *, mode: int = 0o644) -> None:
-    """The text is on stable storage when this returns. Its readers must accept trailing blanks."""
+def write(path: Path, text: str, *, mode: int = 0o644, secret: bool = False) -> None:
+    """The text is on stable storage when this returns. Its readers must accept trailing blanks. If it is `secret`, the
+    previous text does not stay in the spare."""
     with _locked_spare(path, mode) as spare:
         os.fchmod(spare, mode)  # An earlier release may have created it with another mode.
         _overwrite(spare, path, text)
         _publish(path)
+    if secret:
+        _blank_spare(path, mode)
     with contextlib.suppress(OSError):  # This write has succeeded. The next one reports the lack of space.
         _allocate_spare(path, mode)
 
 
-def reserve(path: Path, initial: str, *, mode: int = 0o644) -> None:
-    """Allocates what later writes need, and writes nothing if it exists. A missing file gets the text `initial`."""
+def reserve(path: Path, initial: str, *, mode: int = 0o644, secret: bool = False) -> None:
+    """Allocates what later writes need. A missing file gets the text `initial`. An existing spare is written only if it
+    may have a `secret` text, which a crash or an earlier release has left."""
+    if secret:
+        _blank_spare(path, mode)
     if not path.exists():
         with _locked_spare(path, mode) as spare:
             if not path.exists():
                 _overwrite(spare, path, initial)
                 _publish(path)
     _allocate_spare(path, mode)
+
+
+def _blank_spare(path: Path, mode: int) -> None:
+    """Overwrites an earlier text, and keeps its space."""
+    if _spare_of(path).exists():
+        with _locked_spare(path, mode) as spare:
+            _overwrite(spare, path, " " * (os.fstat(spare).st_size - 1))
 
 
 def _spare_of(path: Path) -> Path:

@@ -144,14 +144,14 @@ def write(path: SimPath, text: str, *, stable: bool, mode: int = 0) -> None:
     _store(path, text, stable=stable)
 
 
-def write_reserved(path: SimPath, text: str, *, mode: int = 0) -> None:
+def write_reserved(path: SimPath, text: str, *, mode: int = 0, secret: bool = False) -> None:
     """Stands in for `nodewatch.consensus._reserved_file.write`."""
     must_take(path, allocates=not _is_reserved(path))
     path.files.reserved.add(path.name)
     _store(path, text, stable=True)
 
 
-def reserve(path: SimPath, initial: str, *, mode: int = 0) -> None:
+def reserve(path: SimPath, initial: str, *, mode: int = 0, secret: bool = False) -> None:
     """Stands in for `nodewatch.consensus._reserved_file.reserve`."""
     if not _is_reserved(path):
         must_take(path)

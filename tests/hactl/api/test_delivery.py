@@ -26,6 +26,7 @@ from hactl.api.drivers.notifications.message import compose
 from hactl.api.drivers.notifications.policy import News, Overview
 from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.cluster.messages import ProblemReport
+from hactl.config.secrets import WITHHELD
 from hactl.protocol.codec import encode
 
 TOP = Path(__file__).parents[3]
@@ -131,7 +132,7 @@ def test_mail_is_sent_with_tls_and_a_login(smtp, certificate, tls):
     [got] = smtp.received
     assert got.logged_in and got.mail["Subject"] == "demo: volume v1: no client has returned: c1"
     refused = deliver("mail", replace(settings, password="wr0ng"))
-    assert refused == courier.Delivery(accepted=False, trouble="the server answered 535 not *** or ***=")
+    assert refused == courier.Delivery(accepted=False, trouble=f"the server answered 535 {WITHHELD}")
 
 
 def test_nothing_is_sent_to_a_server_without_tls_or_with_another_certificate(smtp, certificate, monkeypatch):
@@ -214,3 +215,8 @@ def test_a_heartbeat_succeeds_only_with_a_status_of_success_and_never_shows_its_
     delivery = deliver("heartbeat", NotifySettings(heartbeat=f"http://{web.host}/{status}/s3cret"))
     assert [got.method for got in web.received] == ["GET"]
     assert delivery.accepted == (status == 200) and "s3cret" not in delivery.trouble
+
+
+def test_a_password_that_is_part_of_the_servers_name_is_not_given_away_by_a_mask():
+    settings, error = replace(MAIL, smtp="mail.example.org", user="me", password="example"), "no mail.example.org"
+    assert send.without_password(error, settings) == error

@@ -56,6 +56,8 @@ def test_the_settings_reach_hactld_and_no_output_shows_a_secret(sent):
         ("--webhook file:///s3cret", "http://"),
         ("--webhook 'https://host/s3cret word'", "http://"),
         ("--heartbeat https://host:s3cret/", "http://"),
+        ("--webhook http://me:s3cret@host/", "needs https://"),
+        ("--heartbeat HTTP://s3cret@host/", "needs https://"),
         ("--mail root --webhook @empty", "empty"),
         ("--webhook @absent", "absent"),
         (f"--webhook https://host/{'s3cret' * 2000}", "larger"),

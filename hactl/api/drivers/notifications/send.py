@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import http.client
 import json
-import re
 import signal
 import smtplib
 import socket
@@ -24,6 +23,7 @@ from urllib.parse import unquote, urlsplit
 
 from hactl import __version__
 from hactl.api.drivers.notifications.settings import IMPLICIT, STARTTLS, NotifySettings
+from hactl.config.secrets import without_secrets
 from hactl.protocol.problems.notifications import MAIL, WEBHOOK
 
 SENDMAIL = "/usr/sbin/sendmail"
@@ -89,7 +89,7 @@ def without_password(text: str, settings: NotifySettings) -> str:
         return text
     logins = (settings.password, f"\0{settings.user}\0{settings.password}")
     forms = [settings.password, *(base64.b64encode(login.encode()).decode().rstrip("=") for login in logins)]
-    return re.sub("|".join(map(re.escape, forms)), "***", text)
+    return without_secrets(text, forms, public=settings.destinations().get(MAIL, ""))
 
 
 def main() -> int:
@@ -104,7 +104,7 @@ def main() -> int:
         status = 0
     except smtplib.SMTPResponseException as error:
         reply = error.smtp_error if isinstance(error.smtp_error, str) else error.smtp_error.decode(errors="replace")
-        trouble = f"the server answered {error.smtp_code} {reply}"
+        trouble = f"the server answered {error.smtp_code} {without_password(reply, settings)}"
     except smtplib.SMTPRecipientsRefused as error:
         trouble = f"the server refused all recipients: {error.recipients}"
     except (OSError, ValueError, subprocess.TimeoutExpired) as error:

@@ -7,6 +7,7 @@ import re
 from dataclasses import asdict, dataclass, field
 from urllib.parse import urlsplit
 
+from hactl.config.secrets import is_plain_http
 from hactl.errors import CommandFailed, Exit
 from hactl.protocol.problems.notifications import HEARTBEAT, MAIL, WEBHOOK
 from nodewatch.decode import FromAnyRelease, structure
@@ -40,6 +41,8 @@ class NotifySettings(FromAnyRelease):
     heartbeat: str = field(default="", repr=False)
     since_unix_s: dict[str, int] = field(default_factory=dict)
     """When each channel was switched on. Earlier failovers are not reported."""
+    since_number: dict[str, int] = field(default_factory=dict)
+    """The newest number in the history at that time. It shows a later failover whatever the hosts' clocks say."""
 
     @classmethod
     def decode(cls, text: str) -> NotifySettings:
@@ -81,6 +84,7 @@ class NotifySettings(FromAnyRelease):
             ((self.smtp or self.sender) and not self.recipients, "name a recipient with --mail"),
             (bool(self.user) != bool(self.password), "a login needs --user, and --password-file with a password"),
             (login and (not self.smtp or self.tls == NO_TLS), "a login needs --smtp with TLS"),
+            (any(map(_exposes_login, (self.webhook, self.heartbeat))), "a URL with a login needs https://"),
             (not (login.isascii() and login.isprintable()), "the user and the password must be one line of ASCII"),
             (len(self.encode()) > _BYTES_MAX, f"the settings are larger than {_BYTES_MAX >> 10} KiB"),
         ):
@@ -88,11 +92,16 @@ class NotifySettings(FromAnyRelease):
                 raise InvalidNotifySettings(text)
 
 
+def _exposes_login(url: str) -> bool:
+    return is_plain_http(url) and re.match(r"[^/]*//[^/?#]*@", url) is not None
+
+
 def _origin(channel: str, url: str) -> str:
     try:
         parts = urlsplit(url)
         if re.fullmatch(r"[!-~]+", url) and parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
-            return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/..."
+            remark = " (its login is sent UNENCRYPTED; set it again with https://)" if _exposes_login(url) else ""
+            return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/...{remark}"
     except ValueError:
         pass
     raise InvalidNotifySettings(f"the {channel} must be one http:// or https:// URL in ASCII, without blanks")

@@ -12,7 +12,9 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import NamedTuple
+from urllib.parse import unquote
 
+from hactl.config import secrets
 from hactl.errors import CommandFailed, Exit
 from hactl.protocol.backups import RESTIC
 from nodewatch.decode import FromAnyRelease, structure
@@ -23,7 +25,7 @@ _SKEW_S = 3600
 """A success that seems to be later than this had a wrong clock, and does not hold up the next run."""
 _BYTES_MAX = 16_384
 _HOST = re.compile(r"(\w[\w.-]*@)?(?:(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::([0-9]{1,5}))?|([\w.%]*:[\w:.%]+))", re.ASCII)
-_URL_PASSWORD = re.compile(r"://[^/:@]*:(.+)@")
+_URL_PASSWORD = re.compile(r"(://[^/:@]*:)(.+)@")
 _SECRET_NAME = re.compile(r"PASS|SECRET|TOKEN|KEY|SAS")
 
 
@@ -95,21 +97,31 @@ class BackupSettings(FromAnyRelease):
             raise InvalidBackup("no password is given; use --password-file")
         elif self.forget and not re.match(r"--keep-|-[lHdwmyg]$|--group-by|--tag", self.forget[0]):
             raise InvalidBackup("the policy for old backups must have options of `restic forget`, such as --keep-daily")
+        elif self._sends_password_in_clear:
+            raise InvalidBackup("http:// would send the server's password unencrypted; use https://")
         _ = self.classic_keep, self.sftp_host
+
+    @property
+    def _sends_password_in_clear(self) -> bool:
+        """The keys of S3 only sign the requests."""
+        repository, keystone = self.variables["RESTIC_REPOSITORY"], ("OS_AUTH_URL", "OS_STORAGE_URL", "ST_AUTH")
+        if repository.startswith("swift:"):
+            return any(secrets.is_plain_http(self.variables.get(name, "")) for name in keystone)
+        has_login = has_password(repository) or bool(self.variables.get("RESTIC_REST_PASSWORD"))
+        return has_login and secrets.is_plain_http(repository)
 
     def destination(self, kind: str) -> str:
         """Returns it without a password."""
         if kind == RESTIC:
-            return self.without_secrets(self.variables.get("RESTIC_REPOSITORY", ""))
+            return _URL_PASSWORD.sub(r"\1***@", self.variables.get("RESTIC_REPOSITORY", ""))
         place = self.directory or (f"volume {self.target_volume}" if self.target_volume else "")
         return " ".join(filter(None, (self.variables.get("TARGET_HOSTS"), place)))
 
     def without_secrets(self, text: str) -> str:
-        secrets = [value for name, value in self.variables.items() if _is_secret(name)]
-        secrets += _URL_PASSWORD.findall(self.variables.get("RESTIC_REPOSITORY", ""))
-        for secret in sorted(filter(None, secrets), key=len, reverse=True):
-            text = text.replace(secret, "***")
-        return text
+        hidden = [value for name, value in self.variables.items() if _is_secret(name)]
+        for _, password in _URL_PASSWORD.findall(self.variables.get("RESTIC_REPOSITORY", "")):
+            hidden += [password, unquote(password)]
+        return secrets.without_secrets(text, hidden, public=self.destination(RESTIC))
 
     @property
     def forget(self) -> list[str]:

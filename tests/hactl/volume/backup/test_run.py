@@ -11,6 +11,7 @@ import pytest
 
 from fs.kernel._libc import pidfd_open
 from fs.mount.snapshots import made_unix_s
+from hactl.config.secrets import WITHHELD
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.backups import BackupRun
 from hactl.protocol.volumes import SnapshotReply, SnapshotRow
@@ -33,9 +34,9 @@ sys.exit(job.main("restic", "v1"))
 def test_a_program_gets_the_secrets_of_the_settings_but_cannot_log_them_or_control_a_terminal(capfd, monkeypatch):
     monkeypatch.setenv("RESTIC_PASSWORD_FILE", "/of/the/unit")
     programs = BackupPrograms.of(BackupSettings(variables={"RESTIC_PASSWORD": "hunter2"}))
-    with pytest.raises(HaError, match=r"^sh failed with status 4: \*\*\* \\x1b\[2J$"):
-        programs.run(["sh", "-c", r'printf "$RESTIC_PASSWORD$RESTIC_PASSWORD_FILE \033[2J"; exit 4'])
-    assert capfd.readouterr().err == "*** \\x1b[2J\n"
+    with pytest.raises(HaError, match=r"^sh failed with status 4: \(this message is not shown.*\) \\x1b\[2J$"):
+        programs.run(["sh", "-c", r'printf "$RESTIC_PASSWORD\n$RESTIC_PASSWORD_FILE\033[2J"; exit 4'])
+    assert capfd.readouterr().err == f"{WITHHELD}\n\\x1b[2J\n"
 
 
 def test_a_missing_program_is_named():

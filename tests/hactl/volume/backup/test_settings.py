@@ -1,10 +1,12 @@
 """The settings of a backup, and when a run is due."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
 
+from hactl.config.secrets import WITHHELD
 from hactl.volume.upkeep.backup.settings import DAY_S, BackupSettings, InvalidBackup, SshHost, parse_variables
 
 NIGHTLY = BackupSettings(variables={}, at_s=5400)
@@ -84,7 +86,42 @@ def test_no_secret_is_shown():
     }
     settings = BackupSettings(variables=variables, ssh_key="k3y")
     assert settings.destination("restic") == "rest:https://me:***@host/a"
-    assert settings.without_secrets("pw k3y") == "*** ***" and "k3y" not in repr(settings)
+    assert {settings.without_secrets(f"not {secret}") for secret in ("pw", "k3y", "p@ss")} == {WITHHELD}
+    assert settings.without_secrets("GET https://me:p@ss@host/a: 401") == "GET https://me:***@host/a: 401"
+    assert "k3y" not in repr(settings)
+
+
+@pytest.mark.parametrize(
+    ("repository", "password", "shown"),
+    [
+        ("sftp:backup@host:/backup/v1", "backup", "sftp:backup@host:/backup/v1"),
+        ("rest:https://backup:backup@host/backup", "other", "rest:https://backup:***@host/backup"),
+    ],
+)
+def test_no_mask_reveals_a_password_that_also_occurs_in_the_repository(repository, password, shown):
+    settings = BackupSettings(variables={"RESTIC_REPOSITORY": repository, "RESTIC_PASSWORD": password})
+    assert settings.destination("restic") == shown
+    assert settings.without_secrets(f"cannot open {repository}") == f"cannot open {shown}"
+
+
+@pytest.mark.parametrize(
+    ("repository", "more", "is_refused"),
+    [
+        ("rest:http://me:s3cret@host/a", {}, True),
+        ("rest:HTTP://me:s3cret@127.0.0.1.example.org/a", {}, True),
+        ("rest:http://host/a", {"RESTIC_REST_PASSWORD": "s3cret"}, True),
+        ("swift:container:/", {"OS_AUTH_URL": "http://host/v3"}, True),
+        ("rest:https://me:s3cret@host/a", {}, False),
+        ("rest:http://me:s3cret@localhost:8000/a", {}, False),
+        ("rest:http://me:s3cret@[::1]:8000/a", {}, False),
+        ("rest:http://host/a", {}, False),
+        ("s3:http://host:9000/a", {"AWS_SECRET_ACCESS_KEY": "s3cret"}, False),
+    ],
+)
+def test_a_password_does_not_leave_the_host_unencrypted(repository, more, is_refused):
+    settings = BackupSettings(variables={"RESTIC_REPOSITORY": repository, "RESTIC_PASSWORD": "pw", **more})
+    with pytest.raises(InvalidBackup, match="use https://") if is_refused else nullcontext():
+        settings.check("restic")
 
 
 def test_variables_are_read_as_people_write_them():
