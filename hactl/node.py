@@ -304,6 +304,7 @@ class Node:
     def repeat(self) -> None:
         """Once a second: for what only time changes, and for messages that were lost."""
         self._history = self.history.state()
+        self.directives.count_time(self.clock.now_ms())
         self.updates.repeat()
         self.react(repeat=True)
         if self.leads:
@@ -462,7 +463,7 @@ class Node:
 
     def announce_shutdown(self) -> None:
         """Unlike the report, the directive outlasts the reboot, so every node knows why this one lags afterwards."""
-        order = Directive(on=True, until_unix_ms=int(self.clock.unix_ms()) + SHUTDOWN_MS)
+        order = Directive(on=True).lasting(SHUTDOWN_MS, int(self.clock.unix_ms()))
         self.directives.issue(shutdown_of(self.config.number), order, self.view.term)
 
     def end_shutdown(self) -> None:

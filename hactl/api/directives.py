@@ -107,6 +107,6 @@ def _is_too_old(report: Report | None) -> bool:
 def maintenance_status(node: Node, facts: ClusterFacts) -> MaintenanceStatus | None:
     if not facts.maintenance:
         return None
-    directive = node.directives[MAINTENANCE]
-    left_s = (directive.until_unix_ms - facts.now_unix_ms) // 1000 if directive.until_unix_ms else None
+    directive = node.directives.counted(MAINTENANCE, facts.now_ms)
+    left_s = directive.left_ms(facts.now_unix_ms) // 1000 if directive.until_unix_ms else None
     return MaintenanceStatus(by=directive.by, left_s=left_s)

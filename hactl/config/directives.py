@@ -7,6 +7,10 @@ bring an older directive back.
 
 Release 0.2.0 passes on subjects that it does not know, but only with the fields up to `until_unix_ms`. Each later field
 therefore has a default that orders nothing and that compares lowest, so the complete directive replaces such a copy.
+
+The wall clocks of the hosts need not agree, and may be set at any time, so a directive that expires has a duration.
+Every node counts it on its monotonic clock, and raises `spent_ms` in steps. The highest count spreads like a newer
+directive, so it survives restarts. The time in which no hactld runs does not count.
 """
 
 from __future__ import annotations
@@ -29,6 +33,8 @@ _log = logging.getLogger(__name__)
 MAINTENANCE = "maintenance"
 VOLUME_SUBJECT = "volume "
 DISK_SUBJECT = "disk "
+_STEP_MIN_MS, _STEP_MAX_MS = 5000, 60_000
+"""`spent_ms` grows by a tenth at a time, within these limits, because each step is written to every node's disk."""
 
 
 def drain_of(number: int) -> str:
@@ -66,7 +72,7 @@ class Directive(FromAnyRelease):
     on: bool = False
     by: str = ""
     until_unix_ms: int = 0
-    """0 means that it does not expire."""
+    """When it expires by the issuer's clock, or 0. It applies only if an older release has left out `lasts_ms`."""
     power: bool = False
     """A fence also switches the node off, and its withdrawal switches the node on."""
     boot: str = ""
@@ -94,13 +100,22 @@ class Directive(FromAnyRelease):
     details: str = field(default="", repr=False)
     """The JSON of an order that has a class of its own (`storage_orders.py`, `reboot_order.py`), or the settings of a
     backup with their secrets."""
+    lasts_ms: int = 0
+    spent_ms: int = 0
 
     @property
     def serial(self) -> tuple[int, int]:
         return self.term, self.number
 
+    def lasting(self, duration_ms: int, now_unix_ms: int) -> Directive:
+        return replace(self, lasts_ms=duration_ms, until_unix_ms=now_unix_ms + duration_ms)
+
+    def left_ms(self, now_unix_ms: float) -> int:
+        """It is meaningful only for a directive that expires."""
+        return self.lasts_ms - self.spent_ms if self.lasts_ms else self.until_unix_ms - int(now_unix_ms)
+
     def expired(self, now_unix_ms: float) -> bool:
-        return 0 < self.until_unix_ms <= now_unix_ms
+        return bool(self.lasts_ms or self.until_unix_ms) and self.left_ms(now_unix_ms) <= 0
 
     def in_force(self, now_unix_ms: float) -> bool:
         return self.on and not self.expired(now_unix_ms)
@@ -122,6 +137,8 @@ class Directives:
         self.known = self._load()
         self._stored = self.known
         self._unstored = asyncio.Event()
+        self._began_ms: dict[tuple[str, tuple[int, int]], int] = {}
+        """When each running duration began on the monotonic clock, by subject and serial."""
 
     def _load(self) -> dict[str, Directive]:
         try:
@@ -153,10 +170,26 @@ class Directives:
             self._unstored.set()
             self._changed()
 
+    def counted(self, subject: str, now_ms: int) -> Directive:
+        """Returns the directive with all the time that it has spent. `now_ms` is monotonic."""
+        directive = self[subject]
+        age_ms = now_ms - self._began_ms.get((subject, directive.serial), now_ms)
+        return replace(directive, spent_ms=min(max(directive.spent_ms, age_ms), directive.lasts_ms))
+
+    def count_time(self, now_ms: int) -> None:
+        """Must be called about once a second."""
+        running = (name for name, each in self.known.items() if each.spent_ms < each.lasts_ms and not each.done)
+        counts = {subject: self.counted(subject, now_ms) for subject in running}
+        self._began_ms = {(subject, each.serial): now_ms - each.spent_ms for subject, each in counts.items()}
+        for subject, count in counts.items():
+            before_ms = self[subject].spent_ms
+            if count.spent_ms >= min(before_ms + min(max(before_ms // 10, _STEP_MIN_MS), _STEP_MAX_MS), count.lasts_ms):
+                self.learn({subject: count})
+
     async def reserve(self) -> None:
         """Allocates room for a few dozen directives, so that they can be stored on a full disk."""
         with suppress(HaError, OSError):  # The check of the state directory reports it.
-            await self._files.result(lambda: _reserved_file.reserve(self._path, "{}", mode=0o600))
+            await self._files.result(lambda: _reserved_file.reserve(self._path, "{}", mode=0o600, secret=True))
 
     async def store(self) -> None:
         """Waits until there is something to store, and stores it. Raises HaError or OSError. The directives apply even
@@ -166,6 +199,6 @@ class Directives:
             await self._unstored.wait()
         known = self.known
         text = json.dumps({subject: _without_defaults(directive) for subject, directive in known.items()})
-        await self._files.result(lambda: _reserved_file.write(self._path, text, mode=0o600))
+        await self._files.result(lambda: _reserved_file.write(self._path, text, mode=0o600, secret=True))
         self._stored = known
         self._changed()

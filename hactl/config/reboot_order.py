@@ -27,17 +27,22 @@ class RebootOrder(FromAnyRelease):
     """The boot that each host has yet to end, in the order of their turns."""
     power_off: bool = False
     turn_until_unix_ms: int = 0
-    """Until then the first host may reboot, or all may shut down."""
+    """Until then the first host may reboot, or all may shut down. Each turn begins with a new directive, from whose age
+    `pending` derives this time for the caller's clock."""
     done: bool = False
 
     @classmethod
     def pending(cls, directive: Directive, now_unix_ms: float) -> RebootOrder | None:
-        if directive.details and directive.in_force(now_unix_ms) and not directive.done:
-            return structure(cls, json.loads(directive.details))
-        return None
+        if not directive.details or not directive.in_force(now_unix_ms) or directive.done:
+            return None
+        order = structure(cls, json.loads(directive.details))
+        if order.turn_until_unix_ms and directive.lasts_ms:
+            return replace(order, turn_until_unix_ms=int(now_unix_ms) + TURN_MS - directive.spent_ms)
+        return order
 
-    def stored(self, by: str, until_unix_ms: int) -> Directive:
-        return Directive(on=True, by=by, until_unix_ms=until_unix_ms, done=self.done, details=json.dumps(asdict(self)))
+    def stored(self, by: str, lasts_ms: int, now_unix_ms: int) -> Directive:
+        directive = Directive(on=True, by=by, done=self.done, details=json.dumps(asdict(self)))
+        return directive.lasting(lasts_ms, now_unix_ms)
 
     def is_due(self, node: str, boot: str, now_unix_ms: float) -> bool:
         due = list(self.boots.items())[: None if self.power_off else 1]

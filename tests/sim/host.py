@@ -55,6 +55,7 @@ class Host:
         """True time. After its clocks were stopped, it may use its old lease until then."""
         self._stopped_at: float | None = None
         self._waiting: list[Action] = []
+        self.wall_error_ms = 0
 
     def clock(self) -> float:
         return self.offset + self.rate * self.world.now
@@ -79,7 +80,7 @@ class Host:
         self.world.at(max(self.world.now, self.true_time(local_ms)) + late_ms, due)
 
     def wall_ms(self) -> float:
-        return 1_700_000_000_000 + self.world.now
+        return 1_700_000_000_000 + self.world.now + self.wall_error_ms
 
     def when_unfrozen(self, action: Action) -> None:
         """Now, or when the host continues; never, if it crashes before."""

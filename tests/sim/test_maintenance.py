@@ -61,6 +61,26 @@ def test_a_volume_waits_for_its_crashed_primary(seed, way_out):
         assert (server(cluster) is primary) == (way_out == "it returns")
 
 
+@pytest.mark.parametrize("step_ms", [10**10, -(10**10)])
+def test_maintenance_mode_lasts_its_time_whatever_the_wall_clocks_say(step_ms):
+    def modes():
+        return [host.daemon.node.orders().maintenance for host in cluster.hosts.values()]
+
+    with running() as cluster:
+        order(cluster, "maintenance", on="yes", for_s="60")
+        for number, host in enumerate(cluster.hosts.values(), start=1):
+            host.wall_error_ms = number * step_ms
+        restart(cluster, *cluster.hosts.values())
+        run(cluster, 25_000)
+        assert modes() == [True] * 3
+        run(cluster, 30_000)
+        assert modes() == [False] * 3
+        for host in cluster.hosts.values():
+            host.wall_error_ms = -(10**10)
+        restart(cluster, *cluster.hosts.values())
+        assert modes() == [False] * 3
+
+
 def test_an_administrator_can_still_move_and_drain():
     with running() as cluster:
         order(cluster, "maintenance", on="yes")

@@ -117,3 +117,11 @@ def test_every_node_shows_an_undelivered_message_until_it_has_arrived(cluster):
     cluster.run(50_000)
     assert titles(cluster) == [f"node {cluster.others[0].name}: unreachable"]
     assert "notification-failed" not in problems(cluster.primary) | problems(cluster.others[1])
+
+
+def test_a_failover_is_reported_although_the_clock_of_the_new_primary_is_behind(cluster):
+    for host in cluster.others:
+        host.wall_error_ms = -3_600_000
+    cluster.primary.crash()
+    cluster.run(45_000)
+    assert [len(notice["failovers"]) for notice in cluster.mail] == [1]

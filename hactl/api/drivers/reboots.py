@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.disk_orders import require_storage_orders
 from hactl.cluster.placement.effects import knows_all_orders
-from hactl.config.directives import Directive
+from hactl.config.directives import NO_DIRECTIVE, Directive
 from hactl.config.reboot_order import PATIENCE_MS, REBOOT, TURN_MS, RebootOrder
 from hactl.errors import RequestRefused
 from hactl.node import Node
@@ -39,7 +39,7 @@ def reboot_directive(request: RebootHosts, facts: ClusterFacts) -> Directive:
         raise RequestRefused("the hosts are already being rebooted or shut down; see `hactl status`")
     turn_ms, named = now_ms + TURN_MS if request.power_off else 0, {name: boots[name] for name in request.nodes}
     order = RebootOrder(boots=named, power_off=request.power_off, turn_until_unix_ms=turn_ms)
-    return order.stored(request.by, turn_ms or now_ms + PATIENCE_MS)
+    return order.stored(request.by, TURN_MS if request.power_off else PATIENCE_MS, now_ms)
 
 
 def reboot_progress(state: ClusterStatus, facts: ClusterFacts) -> RebootProgress:
@@ -65,20 +65,23 @@ class RebootDriver:
             self.due.clear()
             order = None
             with self.node.background.attempt("rebooting or shutting down"):
-                if order := RebootOrder.pending(self.node.directives[REBOOT], self.node.clock.unix_ms()):
-                    await self._advance(order, self.node.facts())
+                now_ms = int(self.node.clock.unix_ms())
+                if order := RebootOrder.pending(self.node.directives[REBOOT], now_ms):
+                    await self._advance(order, self.node.facts(), now_ms)
             await (asyncio.sleep(PASS_S) if order else self.due.wait())
 
-    async def _advance(self, order: RebootOrder, facts: ClusterFacts) -> None:
-        node, directive, now_ms = self.node, facts.orders[REBOOT], facts.now_unix_ms
+    async def _advance(self, order: RebootOrder, facts: ClusterFacts, now_ms: int) -> None:
+        node, directive = self.node, facts.orders[REBOOT]
         if node.leads and node.leader.plan is not None and knows_all_orders(node.leader.plan, facts):
             after = order.advanced(self.state(), _boots(facts), now_ms)[0]
             if after != order:
-                until_ms = directive.until_unix_ms if after.boots == order.boots else now_ms + PATIENCE_MS
-                node.directives.issue(REBOOT, after.stored(directive.by, until_ms), facts.term, facts.base)
+                left_ms = directive.left_ms(now_ms) if after.boots == order.boots else PATIENCE_MS
+                node.directives.issue(REBOOT, after.stored(directive.by, left_ms, now_ms), facts.term, facts.base)
                 return
         # The leader may be the first to go, so the others must know the order before.
-        is_known = all(report and (report.directives or {}).get(REBOOT) == directive for _, report in facts.working())
+        copies = (((report and report.directives) or {}).get(REBOOT, NO_DIRECTIVE) for _, report in facts.working())
+        is_known = all(copy.serial == directive.serial for copy in copies)
+        is_known &= node.freshness.view_is_current(facts.now_ms)  # After a pause, the turn may have ended unnoticed.
         if is_known and order.is_due(node.config.me, node.host_boot, now_ms) and self._obeyed != directive.serial:
             action = "poweroff" if order.power_off else "reboot"
             _log.log(NOTICE, "running `systemctl %s`, as %s has ordered", action, directive.by)

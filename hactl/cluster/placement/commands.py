@@ -48,14 +48,13 @@ def standing_order(request: DirectiveRequest, facts: ClusterFacts) -> Order:
     if isinstance(request, SetDrained):
         if request.node not in facts.nodes:
             raise RequestRefused(f"{request.node!r} is not a node that can serve; those are {', '.join(facts.nodes)}")
-        subject, until_unix_ms = drain_of(facts.orders.numbers[request.node]), 0
+        subject, for_ms = drain_of(facts.orders.numbers[request.node]), 0
     else:
-        subject = MAINTENANCE
-        until_unix_ms = facts.now_unix_ms + request.for_s * 1000 if request.on and request.for_s else 0
+        subject, for_ms = MAINTENANCE, request.for_s * 1000 if request.on and request.for_s else 0
     before = facts.orders[subject]
-    changed = before.in_force(facts.now_unix_ms) != request.on or (request.on and before.until_unix_ms != until_unix_ms)
-    by = request.by if changed else before.by
-    return Order(subject, Directive(on=request.on, by=by, until_unix_ms=until_unix_ms), changed)
+    changed = before.in_force(facts.now_unix_ms) != request.on or (request.on and bool(before.until_unix_ms or for_ms))
+    directive = Directive(on=request.on, by=request.by if changed else before.by)
+    return Order(subject, directive.lasting(for_ms, facts.now_unix_ms) if for_ms else directive, changed)
 
 
 def placement_order(request: PlacementRequest, plan: PlacementPlan, facts: ClusterFacts) -> Order:
@@ -89,7 +88,8 @@ def _node_order(request: FenceNode | UnfenceNode | ConfirmOff, facts: ClusterFac
             return Order(fence_of(number), Directive(on=True, by=request.by, power=power), changed=not fence.on)
         case UnfenceNode():
             power = request.level == Level.POWER or facts.orders.to_switch_on(name)
-            directive = Directive(by=request.by, power=power, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)
+            directive = Directive(by=request.by, power=power)
+            directive = directive.lasting(DEADLINE_MS, facts.now_unix_ms) if power else directive
             return Order(fence_of(number), directive, changed=fence.on)
         case ConfirmOff():
             if node.alive:
@@ -119,4 +119,4 @@ def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: Clu
         raise RequestRefused(f"{target} is not ready to take {volume}: {why or 'it is not in its list of nodes'}")
     cause = request.cause + (f" by {request.by}" if request.by else "")
     move = replace(start, source=source, target=target, cause=cause, unhurried=not request.now)
-    return replace(move, until_unix_ms=facts.now_unix_ms + DEADLINE_MS)
+    return move.lasting(DEADLINE_MS, facts.now_unix_ms)

@@ -123,4 +123,4 @@ def storage_directives(request: ChangeStorage, facts: ClusterFacts) -> dict[str,
         share = replace(share, network=request.network, leg=leg, by=request.by)
         directives[DISK_SUBJECT + wwid] = shared_disk(share, facts)
     order = replace(order, edit=edit, before=request.before, begin_by_unix_ms=facts.now_unix_ms + BEGIN_MS, failure="")
-    return {**directives, storage_of(uuid): order.stored(request.by)}
+    return {**directives, storage_of(uuid): replace(order.stored(request.by), lasts_ms=BEGIN_MS)}

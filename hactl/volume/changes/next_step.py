@@ -14,7 +14,7 @@ Rules
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from fencing.errors import some
 from hactl.cluster.members import ClusterFacts
@@ -71,7 +71,8 @@ def next_step(order: StorageOrder, volume: str, facts: ClusterFacts, backups: Se
     if (report := _report_of(primary, volume, facts)) is None:
         return Await("the change of its LUNs waits for the volume's primary")
     if order.begin_by_unix_ms:
-        return _begin(order, report, (primary, *backups), facts)
+        directive = replace(facts.orders[storage_of(facts.uuid(volume))], until_unix_ms=order.begin_by_unix_ms)
+        return _begin(order, directive.left_ms(facts.now_unix_ms), report, (primary, *backups), facts)
     layout = report.layout
     if layout.needs_move:
         reports = facts.reports_of(volume)
@@ -113,7 +114,9 @@ def _report_of(primary: str, volume: str, facts: ClusterFacts) -> OrderReport | 
     return report if report and (report.serial, report.epoch) == (serial, facts.latest(volume).epoch) else None
 
 
-def _begin(order: StorageOrder, report: OrderReport, servers: Sequence[str], facts: ClusterFacts) -> ChangeStep:
+def _begin(
+    order: StorageOrder, left_ms: int, report: OrderReport, servers: Sequence[str], facts: ClusterFacts
+) -> ChangeStep:
     """`servers` begins with the primary. A node that does not see all LUNs of a volume cannot take it over."""
     if order.edit.holds_for(report.layout.staying):
         return CloseOrder(report.layout.change or "the change of its LUNs has begun")
@@ -121,7 +124,6 @@ def _begin(order: StorageOrder, report: OrderReport, servers: Sequence[str], fac
         return _give_up(report.refusal)
     if set(report.layout.wwids) != set(order.before):
         return _give_up("the LUNs of the volume have changed since the command was given. Nothing was changed")
-    left_ms = order.begin_by_unix_ms - facts.now_unix_ms
     for name in servers:
         unseen = _unseen(order.edit.new, name, facts)
         if not all(map(is_local, unseen)) and left_ms < BEGIN_MS - SCAN_MS:

@@ -27,6 +27,7 @@ from hactl.config.directives import Directive
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
 from hactl.protocol.codec import decode, encode
+from hactl.protocol.history import HistoryEntry
 from hactl.protocol.nodes import DirectiveIssued
 from hactl.protocol.problems.catalogue import NOTIFICATION_FAILED
 from hactl.protocol.problems.notifications import (
@@ -51,12 +52,17 @@ RETRY_S, RETRY_MAX_S = 10.0, 300.0
 class _Channel:
     name: str
     since_unix_s: int
+    since_number: int | None = None
     policy: NotifyPolicy = field(default_factory=NotifyPolicy)
     is_sending: bool = False
     next_s: float = 0.0
     retry_s: float = 0.0
     """It is 0 unless the last attempt failed."""
     trouble: str = ""
+
+    def was_on_for(self, entry: HistoryEntry) -> bool:
+        is_numbered_later = self.since_number is not None and entry.number > self.since_number
+        return is_numbered_later or entry.unix_ms // 1000 >= self.since_unix_s
 
     def may_begin(self, now_s: float, *, is_due: bool) -> bool:
         """The caller must then send. A failure is forgotten when no message is left to send."""
@@ -99,7 +105,9 @@ class Notifier:
                 raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
             before, unix_s = self._settings().since_unix_s, int(node.clock.unix_ms()) // 1000
             since = {channel: before.get(channel, unix_s) for channel in wanted.destinations()}
-            details = replace(wanted, since_unix_s=since).encode()
+            numbers = self._settings().since_number | dict.fromkeys(since.keys() - before, node.history.state().newest)
+            numbers = {channel: numbers[channel] for channel in since if channel in numbers}
+            details = replace(wanted, since_unix_s=since, since_number=numbers).encode()
         return await store_details(node, SETTINGS, details)
 
     async def test(self, request: SendTestMessages) -> list[DeliveryRow]:
@@ -148,6 +156,7 @@ class Notifier:
             self._channels = {key[0]: kept.get(key) or _Channel(*key) for key in self._settings().since_unix_s.items()}
             for channel in self._channels.values():
                 channel.next_s, channel.trouble = 0.0, ""
+                channel.since_number = self._settings().since_number.get(channel.name)
             self._applied = self.node.directives[SETTINGS]
 
     async def _look(self) -> None:
@@ -231,5 +240,4 @@ def _seen_by(channel: _Channel, now: Overview) -> Overview:
     """A failing channel does not report failed deliveries, because its own has ended when the message arrives."""
     hidden = NOTIFICATION_FAILED.code if channel.retry_s else None
     seen = {key: sighting for key, sighting in now.sightings.items() if sighting.problem.code != hidden}
-    failovers = tuple(entry for entry in now.failovers if entry.unix_ms // 1000 >= channel.since_unix_s)
-    return replace(now, sightings=seen, failovers=failovers)
+    return replace(now, sightings=seen, failovers=tuple(filter(channel.was_on_for, now.failovers)))
