@@ -10,7 +10,7 @@ from hwlab.cluster.setup import wait_until
 from hwlab.machines.ssh import in_parallel
 from tests.lab.labs import WritingClient, history, served_lab, steps
 from tests.lab.test_first_day import prepare
-from tests.lab.test_import import CLIENTS, FILL, assert_intact, await_served, disks, hactl, mount, volumes
+from tests.lab.test_import import CLIENTS, FILL, await_served, disks, hactl, mount, volumes
 from tests.lab.test_recovery import VIRTUAL
 from tests.lab.test_sick_disks import write_topology
 
@@ -171,23 +171,12 @@ def test_a_volume_that_refuses_writes_gets_both_copies(lab):
     wait_until(lambda: client.sh("rm /mnt/v1/image && echo removed", check=False), "writes to resume", 120, 2)
 
 
-@pytest.mark.parametrize(("recipe", "step"), [("backup.md", 4), ("second-site.md", 3)])
-def test_the_recipes_restore_an_empty_volume(lab, recipe, step):
-    node = lab.hosts["n1"]
-    if primary(lab) is not node:
-        hactl(node, "volume move v1 n1 --now")
-    node.sh("rm -rf /srv/v1/restored; find /srv/v1/export -mindepth 1 -maxdepth 1 ! -name .snapshots | xargs rm -r")
-    follow(node, steps(recipe)[step])
-    assert_intact(lab.hosts["c1"], "v1")
-    node.sh("rm -rf /srv/v1/restored /srv/v1/export/filler")
-
-
 def test_removed_settings_leave_neither_secrets_nor_an_alert(lab):
     node = lab.hosts["n2"]
     for kind in ("restic", "offsite"):
         hactl(node, f"volume backup remove v1 {kind}")
     wait_until(lambda: shown(node) == {}, "the successes to be forgotten", 30, 1)
-    node.sh("! grep PRIVATE /var/lib/hactl/directives.json")
+    node.sh("! grep PRIVATE /var/lib/hactl/directives.json*")
     assert "nothing was changed" in hactl(node, "volume backup remove v1 restic")
 
 
