@@ -92,6 +92,6 @@ def test_the_script_that_moves_data_deletes_nothing_foreign_and_mends_what_a_cra
     crash = "until [ -e /srv/v1/export/a ]; do sleep 0.2; done; kill -KILL -$!"
     node.sh(f"setsid sh /root/copy --bwlimit=20 >/dev/null 2>&1 & {crash}", timeout_s=120)
     node.sh("cd /srv/v1/export && touch -r a /run/time && truncate -s 0 a && truncate -s 9 a && touch -r /run/time a")
-    assert "c" in copy("--dry-run", "--itemize-changes").partition(" a\n")[0].splitlines()[-1]
+    assert ">fc........ a" in copy("--dry-run", "--itemize-changes").splitlines()
     assert copy() == "status 0" and node.sh("cat /srv/v1/export/a && test ! -e /srv/v1/.copy-unfinished") == "contents"
     assert copy("--checksum", "--dry-run", "--itemize-changes") == "status 0"

@@ -34,7 +34,8 @@ def test_the_next_leader_completes_a_move(released):
 def test_a_move_is_not_begun_after_its_deadline():
     leader = Leading(facts(**SERVED))
     leader.command("move", volume="v1", node="n3")
-    assert leader.decide(facts(100_000 + DEADLINE_MS, term=4, **SERVED)).table["v1"].node == "n1"
+    leader.directives = {subject: replace(each, spent_ms=DEADLINE_MS) for subject, each in leader.directives.items()}
+    assert leader.decide(facts(term=4, **SERVED)).table["v1"].node == "n1"
 
 
 def test_a_stop_that_no_label_records_holds_under_the_next_leader():

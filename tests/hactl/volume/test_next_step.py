@@ -42,7 +42,8 @@ def step(wwids=(A, B, W), *, closed=False, sees=("n1", "n2"), late_ms=0, later=N
     for name in sees:
         seen = reporting(seen, name, ordered_luns=(A, B, W, SPARE))
     directives |= dict(orders_to_reconnect([DISK_SUBJECT + wwid for wwid in readdressed], ordered(seen, directives)))
-    order, seen = storage_order(directives, ""), replace(seen, now_unix_ms=seen.now_unix_ms + late_ms)
+    directives[storage_of("")] = replace(directives[storage_of("")], spent_ms=late_ms)
+    order, seen = storage_order(directives, ""), replace(seen, now_unix_ms=seen.now_unix_ms + 10**10)  # It was set.
     return next_step(order.closed() if closed else order, "v1", ordered(seen, directives), ["n2"])
 
 
