@@ -1,4 +1,7 @@
-"""Changes the LUNs of a volume that no node serves. The administrator's command fences those that are left."""
+"""Changes the LUNs of a volume that no node serves. The administrator's command fences those that are left.
+
+Acknowledged writes may be lost with a LUN, so the label that gives it up also stores the new handle `generation`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ FORCED_EPOCHS = 1 << 16
 
 
 def replace_lost(
-    devices: Sequence[str], lost: str, new: str, identity: Identity, *, floor: int, intent: Intent
+    devices: Sequence[str], lost: str, new: str, identity: Identity, *, floor: int, intent: Intent, generation: int = 0
 ) -> None:
     """Give a mirror that no node can serve, since the LUN `lost` is gone permanently, an empty disk in its place.
     `devices`: what is left of it. `new` may be the LUN that was replacing `lost` when that failed. If this is
@@ -62,6 +65,7 @@ def replace_lost(
             raise _refused(
                 devices[0], f"a node has acquired volume {label.volume} in the meantime", "see `hactl status`"
             )
+        label = label.with_generation(generation)
         if begun:
             label = set_change.extended(label, {}, lost=lost)
             stamp(handle, replace(label, epoch=handle.epoch, seq=label.seq + 1), stopwatch=stopwatch)
@@ -98,7 +102,14 @@ def refuse_other_change(label: Label, lost: str, new: str) -> None:
 
 
 def force_leg(
-    device: str, agreed: Mapping[str, Label], identity: Identity, *, floor: int, intent: Intent, settle: Settle
+    device: str,
+    agreed: Mapping[str, Label],
+    identity: Identity,
+    *,
+    floor: int,
+    intent: Intent,
+    settle: Settle,
+    generation: int = 0,
 ) -> None:
     """Makes one leg the data of a mirror, whatever it lacks. `agreed` has the label that each device had when that was
     decided. If that is only this leg, it becomes the whole volume."""
@@ -116,7 +127,7 @@ def force_leg(
                 device, f"it is {missing} bytes too small for the volume's data", "enlarge it on the storage"
             )
         found = {lun.wwid: agreed[name] for name, lun in luns.items()}
-        label = members.restarted_from(luns[device].wwid, found, secrets.token_hex(5))
+        label = members.restarted_from(luns[device].wwid, found, secrets.token_hex(5)).with_generation(generation)
         taken, floor = [lun for lun in luns.values() if lun.wwid in label.wwids], max(floor, epoch) + FORCED_EPOCHS
         handle = fence(taken, identity, floor=floor, intent=intent, stopwatch=stopwatch, settle=settle, served=epoch)
         refuse_changed()
@@ -135,6 +146,7 @@ def cancel_unserved(
     intent: Intent,
     drop: Callable[[], None],
     reachable: Sequence[str],
+    generation: int = 0,
 ) -> None:
     """Cancel the change that the label `agreed` shows. `devices`: the LUNs that stay. `drop` makes LVM or md forget the
     others, and raises if they have data. The next owner empties those of them that are `reachable`; any other one when
@@ -158,6 +170,6 @@ def cancel_unserved(
         read()
         drop()
         new = set(agreed.wwids) - {lun.wwid for lun in luns}
-        label = set_change.settled(set_change.cancelled(agreed, new))
+        label = set_change.settled(set_change.cancelled(agreed, new)).with_generation(generation)
         loose = tuple(wwid for wwid in label.loose if wwid in reachable)
         stamp(handle, replace(label, loose=loose, epoch=handle.epoch, seq=label.seq + 1), stopwatch=stopwatch)

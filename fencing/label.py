@@ -127,7 +127,7 @@ class VolumeSettings:
     `interfaces` may carry the floating IP, each written as NAME or NODE=NAME; empty means any. With `keep_dormancy`,
     idle clients become dormant despite the export option `insecure`. A `thin` volume has the snapshot layer
     (`fs/mount/thin/`), or gets it from its next primary. Its snapshots are not removed for lack of space until they are
-    `protect_days` old.
+    `protect_days` old. `handle_generation` changes whenever the file handles that clients have must become stale.
     """
 
     cluster_name: str
@@ -151,6 +151,7 @@ class VolumeSettings:
     thin: bool = False
     snapshot_schedule: str = ""
     protect_days: int = UNPROTECTED
+    handle_generation: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,7 +171,6 @@ class Label(VolumeSettings):
     An adopted file system `fs_uuid` lies on the LUNs `data_wwids`, where `data_map` says; `wwids` is then the label's
     LUN alone. `scope` is the old server's name, and `old_lease_s` its NFS lease until the first grace period has ended.
     `drained` is an epoch whose owner has finished writing, on storage that cannot abort (`acquisition/in_flight.py`).
-    `handle_generation` changes whenever the file handles that clients have must become stale.
     `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, where older releases
     ignore it, and may differ between the LUNs of a volume.
     """
@@ -203,7 +203,6 @@ class Label(VolumeSettings):
     old_lease_s: int = 0
     drained: int = 0
     snapshot_orders: tuple[str, ...] = ()
-    handle_generation: int = 0
     round: int = field(default=0, compare=False)
     annex: annexes.Annex = field(default=annexes.EMPTY, compare=False, repr=False)
 
@@ -263,6 +262,10 @@ class Label(VolumeSettings):
     def server_name(self) -> str:
         """What NFS clients know its server by, also after it was renamed."""
         return self.first_name or self.volume
+
+    def with_generation(self, generation: int) -> Label:
+        """Returns the label with another `handle_generation`. With 0, it keeps the present one."""
+        return replace(self, handle_generation=generation or self.handle_generation)
 
     def size_of(self, wwid: str) -> int:
         """How many bytes that LUN had when it was made part of the volume, or grew last; 0 = not recorded."""

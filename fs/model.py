@@ -71,6 +71,8 @@ class VolumeSpec:
     """It is set if the snapshot layer lies between `stack` and `device`, which is then a link."""
     snapshot_orders: tuple[str, ...] = ()
     protect_days: int = 0
+    handle_generation: int = 0
+    """It is part of all file handles (`nfs/exports/handles.py`)."""
 
     def with_snapshot_layer(
         self, uuid: str, orders: tuple[str, ...] = (), protect_days: int = PROTECT_DAYS_MAX

@@ -124,7 +124,8 @@ def _make_storage(
         label = replace(newest(), volume=name)
         spec = storage.service_spec(label, node.config.cluster.timing.gate_lifetime_s)
         parents = names_on(node.config.me, label.interfaces)
-        return VolumeService(replace(spec, link=node.config.cluster.floating_ip_link, parents=parents))
+        spec = replace(spec, link=node.config.cluster.floating_ip_link, parents=parents)
+        return VolumeService(replace(spec, handle_generation=label.handle_generation))
 
     executor = Executor(
         disk=disk,
@@ -143,7 +144,8 @@ def _service_settings(label: Label) -> tuple[object, ...]:
     """Returns the fields of the label that need a new service when they change."""
     nfs = label.clients, label.exports, label.nfs_versions, label.lease_s, label.grace_s, label.threads
     storage = label.mount_options, label.joining, label.leaving, label.thin, label.snapshot_orders, label.protect_days
-    return *nfs, *storage, label.address, label.interfaces, label.keep_dormancy, label.old_lease_s, label.scope
+    identity = label.address, label.scope, label.handle_generation
+    return *nfs, *storage, *identity, label.interfaces, label.keep_dormancy, label.old_lease_s
 
 
 def _open(devices: Mapping[str, str], unlabelled: Collection[str] = ()) -> tuple[Lun, ...]:

@@ -33,6 +33,8 @@ CLUSTER = "demo"
 COROSYNC = "corosync"
 
 # On the first node, files for what was created already: an empty list of volumes may mean "not found yet".
+HANDLES_FORMAT = 13
+"""The format of a label that has a handle generation."""
 MARKER_DIR = "/var/lib/hwlab"
 
 LUN_TIMEOUT_S = 60.0
@@ -58,6 +60,8 @@ def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None
         raise LabError(f"topology {lab.topology.name} has no [volume] or no nodes: nothing to serve")
     started = time.monotonic()
     undo_faults(lab, log)
+    if release is not ensure_package:
+        allow_older_releases(lab, log)
     nodes = start_cluster(lab, log, release)
     for name in lab.topology.witness:
         once(nodes, f"witness-{name}", ["hactl", "witness", "add", lab.disks[name].device], log)
@@ -69,6 +73,28 @@ def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None
         users.admit(lab.hosts[status(nodes)["volumes"][0]["server"]], f"/srv/{volume.name}/export")
     in_parallel(lambda client: mount(client, volume), lab.with_role(HostRole.CLIENT))
     log(f"cluster: volume {volume.name} is served and mounted [{time.monotonic() - started:.1f} s]")
+
+
+def allow_older_releases(lab: Lab, log: LogFunction) -> None:
+    """Follows the steps before a downgrade, if the build under test has created the volumes. No program may
+    be using them, because the clients mount again."""
+    nodes = [host for host in lab.with_role(HostRole.NODE) if host.power.state() is PowerState.ON]
+    volume, clients = lab.topology.volume, lab.with_role(HostRole.CLIENT)
+    if not nodes or nodes[0].command.run(["test", "-e", CONFIG], check=False).status != 0:
+        return
+    for row in status(nodes).get("volumes", []):
+        if row.get("label_format", 0) < HANDLES_FORMAT:
+            continue
+        log(f"cluster: giving volume {row['name']} the file handles of older releases")
+        unmount = f"! mountpoint --quiet --nofollow /mnt/{row['name']} || umount /mnt/{row['name']}"
+        for client in clients:
+            client.sh(unmount, timeout_s=START_S)
+        for words in ("stop", "reset-handles --yes", *["start"] * (row["wanted"] == "started")):
+            lab.hosts[row["server"] or nodes[0].name].sh(f"hactl volume {words} {row['name']}", timeout_s=2 * START_S)
+        if volume is not None and volume.name == row["name"]:
+            wait_until_serving(volume, nodes)
+            for client in clients:
+                mount(client, volume)
 
 
 def start_cluster(lab: Lab, log: LogFunction, release: Release = ensure_package) -> list[Host]:

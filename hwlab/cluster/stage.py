@@ -52,6 +52,9 @@ class LabStage:
     def heal(self, log: LogFunction) -> None:
         setup.serve(self._lab, log, self._release)
 
+    def allow_older_releases(self, log: LogFunction) -> None:
+        setup.allow_older_releases(self._lab, log)
+
 
 def _first(topology: Topology, role: HostRole) -> str:
     found = topology.with_role(role)

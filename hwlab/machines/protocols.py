@@ -179,3 +179,6 @@ class Stage(Protocol):
 
     def heal(self, log: LogFunction) -> None:
         """Undo all faults and bring everything up: cluster running, volume mounted by the client."""
+
+    def allow_older_releases(self, log: LogFunction) -> None:
+        """Prepare the volume for a downgrade. The client mounts it again."""

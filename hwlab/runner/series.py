@@ -16,10 +16,12 @@ from hwlab.paths import LogFunction
 from hwlab.report import data, page, timeline
 from hwlab.report.data import DrillSeries, RunResult
 from hwlab.report.ledger import commit
-from hwlab.runner.drillfile import Drill
+from hwlab.runner.drillfile import Drill, FaultStep
 from hwlab.runner.evidence import collect
 from hwlab.runner.observers import NotReady
 from hwlab.runner.run import DrillRun
+
+_DOWNGRADES = ("previous-release", "oldest-release")
 
 
 class DrillExit(IntEnum):
@@ -87,6 +89,8 @@ def play_once(drill: Drill, number: int, stage: Stage, log: LogFunction, *, heal
     try:
         if heal:
             stage.heal(log)
+        if any(isinstance(step, FaultStep) and step.fault in _DOWNGRADES for step in drill.step):
+            stage.allow_older_releases(log)
         history = DrillRun(stage, drill, f"{number}-{uuid.uuid4().hex[:8]}", log).play()
     except (NotReady, LabError) as error:
         return RunResult(number=number, judgement=Judgement(reasons=(unknown(str(error)),)))

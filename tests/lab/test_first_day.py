@@ -15,6 +15,7 @@ import pytest
 
 from hwlab.bench.lun_race import farm
 from hwlab.cluster.faults import inject
+from hwlab.cluster.setup import allow_older_releases
 from hwlab.image.package import ensure_oldest, ensure_package
 from hwlab.machines.guests import key_file
 from hwlab.machines.protocols import Host, Lab
@@ -184,6 +185,7 @@ def test_fence_agents_work_beside_hactl(lab: Lab) -> None:
 def test_another_release_comes_to_one_node_after_the_other_while_a_client_writes(lab: Lab) -> None:
     """Back to the oldest one, and to this one again."""
     first, previous = lab.hosts["n1"], ensure_oldest(print)
+    allow_older_releases(lab, print)
     first.sh("hactl volume set v1 --clients 10.77.1.0/24,no_root_squash", timeout_s=60)  # The client writes as root.
     client = WritingClient(lab.hosts["c1"])
     first.command.put({"/root/previous.deb": previous.file.read_bytes()})

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import status, wait_until, wait_until_serving
+from hwlab.cluster.setup import allow_older_releases, status, wait_until, wait_until_serving
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import served_lab, server, wait_until_dormant
 
@@ -56,6 +56,7 @@ class Site:
 @pytest.fixture(scope="module")
 def site():
     with served_lab("idle") as lab:
+        allow_older_releases(lab, print)
         made = Site(lab)
         made.do("pass")
         yield made

@@ -55,6 +55,11 @@ def assert_intact(client, name, where=None):
     assert client.sh(check, timeout_s=120).count(": OK") == 30
 
 
+def assert_stale_until_mounted_again(client, name):
+    assert "Stale file handle" in client.sh(f"! touch /mnt/{name}/new 2>&1 && umount /mnt/{name}", timeout_s=120)
+    mount(client, ADDRESSES[name], name)
+
+
 def destroy_labels(lab, name):
     """The partition table and the client records go too. The lab writes past the reservation."""
     for lun in LUNS[name]:
@@ -171,6 +176,8 @@ def test_clients_continue_when_all_nodes_are_destroyed_and_a_new_cluster_imports
     for name in ADDRESSES:
         assert after[name]["epoch"] > before[name]["epoch"]
         hactl(n1, f"volume move {name}")
+        if name == "md":
+            assert_stale_until_mounted_again(client, name)
         assert_intact(client, name)
 
 
@@ -186,6 +193,7 @@ def test_volumes_of_this_cluster_get_new_labels(lab):
         hactl(n1, f"{words} --reuse-name")
         hactl(n1, f"export import {name} /root/v1.exports")
         hactl(n1, f"volume start {name}")
+        assert_stale_until_mounted_again(client, name)
         assert_intact(client, name)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from hwlab.cluster.faults import inject
 from hwlab.cluster.packages import install_packages
-from hwlab.cluster.setup import CLUSTER, status, wait_until, wait_until_serving
+from hwlab.cluster.setup import CLUSTER, allow_older_releases, status, wait_until, wait_until_serving
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import LAN, HostRole
 from tests.lab.labs import history, served_lab, server
@@ -70,6 +70,7 @@ class Inbox:
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with served_lab("notify", "localbus") as made:
+        allow_older_releases(made, print)
         install_packages([made.hosts["c1"]], ["postfix"], tmp_path_factory.mktemp("debs"))
         made.hosts["c1"].sh(POSTFIX, timeout_s=120)
         yield made

@@ -8,7 +8,7 @@ import pytest
 
 from fencing.label import FORMAT
 from hwlab.cluster.faults import inject
-from hwlab.cluster.setup import status, wait_until, wait_until_serving
+from hwlab.cluster.setup import allow_older_releases, status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import WritingClient, beside_the_export, locks, served_lab
@@ -59,6 +59,7 @@ class Volume:
 @pytest.fixture(scope="module")
 def volume() -> Iterator[Volume]:
     with served_lab("records") as lab:
+        allow_older_releases(lab, print)
         yield Volume(lab)
 
 

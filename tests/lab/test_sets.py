@@ -22,6 +22,7 @@ from tests.lab.labs import (
     grow_volume,
     served_lab,
 )
+from tests.lab.test_import import mount
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 SLOW_COPIES = """
@@ -245,7 +246,9 @@ def test_a_replacement_goes_on_when_the_old_lun_of_a_mirror_fails(lab: Lab) -> N
     hactl(node, f"replace-lun v1 {old} {new} --yes")
     command.communicate(timeout=60)
     assert "[UU]" in lab.hosts[volume(lab)["server"]].sh("cat /proc/mdstat")
-    client.sh("echo 3 >/proc/sys/vm/drop_caches; md5sum -c /run/kept", timeout_s=90)
+    client.sh("umount /mnt/v1", timeout_s=90)  # The mount is stale unless md has recorded the failure.
+    mount(client, "10.77.1.50", "v1")
+    client.sh("md5sum -c /run/kept", timeout_s=90)
     switch_lun(lab, "v1a", there=True)
 
 

@@ -17,11 +17,12 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from posixpath import basename, dirname, join
 from typing import NamedTuple
 
 from fs.kernel.words import quote, split
+from fs.nfs.exports.handles import in_generation
 from fs.nfs.exports.views import SnapshotView
 from fs.rules.access import ALL_SQUASH, FLAGS, FLAVORS, INSECURE, READ_ONLY, Access
 from fs.rules.table import INSIDE, ClientAddress, ExportTable, Facts, ancestry, client_address, fsid_number
@@ -34,6 +35,7 @@ CACHES = ("auth.unix.ip", "nfsd.export")
 
 _DOMAIN = "client@"
 _NOHIDE, _NO_SUBTREE_CHECK, _FSID, _V4ROOT = 0x0200, 0x0400, 0x2000, 0x10000
+_LOCKED = _V4ROOT | FLAGS[READ_ONLY] | FLAGS[ALL_SQUASH]
 _FSID_NUM, _FSID_UUID16, _FSID_UUID16_INUM = 1, 6, 7
 _AUTH_TLS = 7
 """A flavor that only the NULL procedure can have (RFC 9289)."""
@@ -54,10 +56,14 @@ class ServedExports:
     """Whether the exports that are nested in this view are mounted. Otherwise clients get only its attributes."""
     read_only: bool = False
     """All writes are refused, whatever the rules allow."""
+    generation: int = 0
+    entrance: str = ""
+    """The handle generation, and the local path of the entrance that all but generation 0 have (`handles.py`)."""
+    more_flags: int = 0
 
     @property
     def flags(self) -> int:
-        return FLAGS[READ_ONLY] if self.read_only else 0
+        return self.more_flags | (FLAGS[READ_ONLY] if self.read_only else 0)
 
     def view_at(self, path: str) -> SnapshotView | None:
         """Returns the shelf or the view that belongs at this local path."""
@@ -72,6 +78,9 @@ class ServedExports:
 
     def identity(self, node: str) -> int | bytes:
         """Returns the number or the UUID by which file handles name the node. It is the same on every host."""
+        return in_generation(self._first_identity(node), self.generation)
+
+    def _first_identity(self, node: str) -> int | bytes:
         export = self.table.at(node)
         if export is None:
             return 0 if node == self.table.root else hashlib.sha256(f"hactl {node}".encode()).digest()[:16]
@@ -116,6 +125,7 @@ def opening_lines(served: ServedExports, addresses: Iterable[str]) -> list[tuple
     table, hosts, exports = served.table, [], []
     root = table.at("/") if table.plain else None
     words = {rule: _export_words(rule, served.identity("/"), served.flags) for rule in root.access} if root else {}
+    locked = {rule: _export_words(rule, served.identity("/"), _LOCKED) for rule in words if served.generation}
     for peer in () if table.has_names else dict.fromkeys(addresses):
         address = client_address(peer)
         if address is not None and table.leads_to_export("/", address, no_facts):
@@ -123,6 +133,7 @@ def opening_lines(served: ServedExports, addresses: Iterable[str]) -> list[tuple
             hosts.append(("auth.unix.ip", CacheReply(("nfsd", peer), (name,)).line()))
             if root is not None and (rule := root.rule_for(address, no_facts)):
                 exports += [("nfsd.export", CacheReply((name, path), words[rule]).line()) for path in served.nodes]
+                exports += [("nfsd.export", CacheReply((name, served.entrance), locked[rule]).line())] if locked else []
     return hosts + exports
 
 
@@ -137,6 +148,8 @@ def answer(cache: str, question: bytes, served: ServedExports, facts: Facts = no
             return (
                 host_reply(address, served.table, facts) if auth_class == "nfsd" else CacheReply((auth_class, address))
             )
+        case "nfsd.export", [name, path, *_] if served.generation and path == served.entrance:
+            return _entrance_reply(name, served, facts)
         case "nfsd.export", [name, path, *_]:
             return export_reply(name, path, served, facts)
     raise ValueError(f"unknown request of {cache}: {question!r}")
@@ -192,6 +205,12 @@ def _refusal(identity: int | bytes) -> tuple[object, ...]:
     the mount, with the rule of the enclosing export (`nfsd_cross_mnt` in fs/nfsd/vfs.c)."""
     words = _export_words(Access.of("*", (READ_ONLY, ALL_SQUASH)), identity, _NOHIDE | _V4ROOT)
     return *words, "secinfo", 1, _AUTH_TLS, words[0]
+
+
+def _entrance_reply(name: str, served: ServedExports, facts: Facts) -> CacheReply:
+    """It has the root's number, and its security flavors too, because a client negotiates those at the entrance."""
+    root = {node: path for path, node in served.nodes.items()}.get(served.table.root, "")
+    return export_reply(name, root, replace(served, more_flags=_LOCKED), facts)._replace(key=(name, served.entrance))
 
 
 def _export_words(rule: Access, identity: int | bytes, more_flags: int = 0) -> tuple[object, ...]:

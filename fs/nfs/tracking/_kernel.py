@@ -6,16 +6,18 @@ import errno
 import math
 import os
 import stat
+import sys
 import time
 from collections.abc import Collection
 from contextlib import suppress
 
 from fs.errors import Tolerated
 from fs.kernel._libc import Descriptor
-from fs.kernel.words import unquote
+from fs.kernel.words import quote, unquote
 from fs.nfs._inodes import open_inode
 from fs.nfs.tracking._renewals import Renewals
 from fs.nfs.tracking._view_paths import REFUSED, ViewPaths, identity_in
+from fs.nfs.tracking.dormancy import address_of
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info, written_inodes
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
@@ -25,7 +27,9 @@ ADMITTING = "admitting"
 _ADMITTING_S = 1.0
 PATHS, NEXT_PATHS = "export-paths", "export-paths.next"
 """Lines of `TYPE FSID PATH` for the cache `nfsd.fh`. hactld writes the second file, and the recorder renames it to the
-first. Without any line, there is one export with fsid=0."""
+first. Without any line, there is one export, which is the NFSv4 root."""
+ENTRANCE = "entrance"
+"""A directory in the run directory; see `exports/handles.py`."""
 _CACHE = "/proc/thread-self/net/rpc/nfsd.fh"
 _ROOT = b"1 \\x00000000"
 _NEVER, _EXPIRED = b"2147483647", b"1"
@@ -40,10 +44,15 @@ _LEFT = (errno.ENOENT, errno.ENXIO)
 
 
 class KernelNfsd:
-    def __init__(self, run: str, export: str, *, has_views: bool = False, fstype: str = "") -> None:
+    def __init__(self, run: str, export: str, *, has_views: bool = False, fstype: str = "", root: int = 0) -> None:
         """`export` is the path of a single export, quoted for the kernel. It is empty if the hactld of an older release
-        started this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers."""
+        started this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers.
+        `root` is the number by which file handles name the NFSv4 root."""
         self._run, self._fstype = run, fstype
+        self._root = b"1 \\x" + root.to_bytes(4, sys.byteorder).hex().encode()
+        self._entrance = quote(f"{run}/{ENTRANCE}").encode()
+        self._not_linux: set[str] | None = None
+        """The addresses that have another NFSv4 client than Linux. They are found at most once in a round."""
         self._lease_s = 0
         self._renewals = Renewals()
         self._export = export.encode()
@@ -73,12 +82,20 @@ class KernelNfsd:
             rows = [line.rpartition(b" ") for line in file.read().splitlines()]
             if rows and self.channels and self._listener is None:
                 self._listener = os.open(f"{os.path.dirname(_CACHE)}/nfsd.export/channel", os.O_WRONLY | os.O_CLOEXEC)
-        return {key: path for key, _, path in rows} or {_ROOT: self._export}
+        return {key: path for key, _, path in rows} or {_ROOT: self._export, self._root: self._export}
 
     def export_path(self, key: bytes) -> str | None:
         """May be called by any thread."""
-        path = self._paths.get(key)
+        path = None if self._is_former_root(key) else self._paths.get(key)
         return unquote(path) if path else None
+
+    def _is_former_root(self, key: bytes) -> bool:
+        return key == _ROOT != self._root
+
+    def _needs_real_root(self, domain: bytes) -> bool:
+        if self._not_linux is None:
+            self._not_linux = {client.address for client in self.clients() if not client.linux}
+        return address_of(domain) in self._not_linux
 
     def _path(self, key: bytes) -> bytes | None:
         """Returns None if the key may be that of a view, and hactld has not decided yet."""
@@ -154,7 +171,7 @@ class KernelNfsd:
 
     def requests(self) -> list[bytes]:
         """Returns the requests for exports. Those for other file systems or for Kerberos domains are refused."""
-        found = []
+        found, self._not_linux = [], None
         while self.channels and (request := os.read(self.channels[0], _LINE_BYTES)):
             domain, _, key = request.strip().partition(b" ")
             if key not in self._paths:
@@ -175,7 +192,7 @@ class KernelNfsd:
                 found.append(request)
             elif now_s > until_s:
                 del self._waiting[request]
-                self._refuse_briefly(domain, key)
+                self._answer_briefly(domain, key)
             elif identity := identity_in(key):
                 wanted.add(identity)
         if self._views and wanted and now_s >= self._ask_again_s:
@@ -186,7 +203,10 @@ class KernelNfsd:
     def open_barrier(self, request: bytes) -> None:
         """The export may have been removed since the request was read, or a client may have renamed its directory."""
         domain, _, key = request.strip().partition(b" ")
-        if (path := self._path(key)) is None:
+        if self._is_former_root(key) and not self._needs_real_root(domain):
+            self._opened.get(domain, {}).pop(key, None)
+            self._answer_briefly(domain, key, self._entrance)  # Another kind of client may appear at that address.
+        elif (path := self._path(key)) is None:
             # The request shows that its entry is not valid. Closing the barrier must not answer it.
             self._opened.get(domain, {}).pop(key, None)
             self._waiting.setdefault(request, self.now_s() + _VIEW_WITHIN_S)
@@ -194,10 +214,11 @@ class KernelNfsd:
         elif path != REFUSED and self._write(domain, key, _NEVER, path):
             self._opened.setdefault(domain, {})[key] = path
         else:
-            self._refuse_briefly(domain, key)
+            self._answer_briefly(domain, key)
 
-    def _refuse_briefly(self, domain: bytes, key: bytes) -> None:
-        self._write(domain, key, b"%d" % (time.time() + _RETRY_S))
+    def _answer_briefly(self, domain: bytes, key: bytes, *path: bytes) -> None:
+        """Without a path, the request is refused."""
+        self._write(domain, key, b"%d" % (time.time() + _RETRY_S), *path)
 
     def close_barrier(self, domain: bytes) -> bool:
         """Each entry names the path, because a request that races with this write gets its content."""

@@ -27,7 +27,7 @@ from fs.model import Tracking
 from fs.nfs import _recorder
 from fs.nfs.relay.hosts import RETURNING, Returning
 from fs.nfs.tracking import recorded as clients
-from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, IDLE_CLIENTS
+from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, ENTRANCE, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
 
@@ -54,14 +54,17 @@ class Tracker:
         *,
         has_views: bool = False,
         mount: str = "",
+        root: int = 0,
     ) -> None:
-        """`export` is the exported path, whose barriers the process keeps. `mount` is for `MOUNT_OPTION`."""
+        """`export` is the exported path, whose barriers the process keeps. `mount` is for `MOUNT_OPTION`, and `root`
+        for `ROOT_OPTION`."""
         self.volume = volume
         self.pipefs = pipefs
         self.log = run / f"{self.name}.log"
         self._run, self._admitting = run, f"{run}/{ADMITTING}"
         option = _recorder.VIEWS_OPTION if has_views else _recorder.EXPORT_OPTION
-        self._options = (f"{_recorder.MOUNT_OPTION}{mount}", f"{option}{quote(export)}") if export else ()
+        numbered = (f"{_recorder.ROOT_OPTION}{root}",) if root else ()
+        self._options = (*numbered, f"{_recorder.MOUNT_OPTION}{mount}", f"{option}{quote(export)}") if export else ()
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
         self.standby = PreloadedProgram(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
@@ -184,6 +187,7 @@ class Tracker:
         if self.pid() is None:
             self.standby.load()
             self.secure()
+            (self._run / ENTRANCE).mkdir(mode=0, exist_ok=True)
             self._child = self.standby.begin()
 
     def wait_ready(self, wanted: Tracking = Tracking.READY) -> None:

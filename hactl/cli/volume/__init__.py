@@ -36,6 +36,7 @@ volume = CommandGroup(
         stopped.volume_check,
         stopped.volume_remove,
         stopped.accept_restore,
+        stopped.reset_handles,
         luns.volume_grow,
         luns.volume_replace_lun,
         luns.volume_test_luns,

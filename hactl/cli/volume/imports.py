@@ -34,6 +34,7 @@ from hactl.cli.options import (
 )
 from hactl.cli.volume.adopt import wait_until_served
 from hactl.cli.volume.create import SettingOptions, checked_in_cluster, local_mirror, refuse_known, refuse_older_nodes
+from hactl.cli.volume.handles import STALE
 from hactl.cli.volume.plan import plan_option
 from hactl.config.settings import Config, load
 from hactl.errors import RequestRefused
@@ -45,6 +46,7 @@ from hactl.protocol.storage.luns import EndOrders
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
+from hactl.volume.handles import new_generation
 from hactl.volume.offline.create import require_security, require_stack
 from hactl.volume.offline.disks import device_named, named_wwid, wwid_or_name
 from hactl.volume.offline.import_rules import ImportPlan, ImportRequest, NamedDisk, finished_import, plan_import
@@ -71,7 +73,8 @@ def _data_luns(context: click.Context, option: click.Parameter, values: Sequence
 @click.option("--data-lun", "data", metavar="WWID=DISK", multiple=True, callback=_data_luns,
               help="Copy of a data LUN of an adopted volume; repeatable.")  # fmt: skip
 @click.option("--old-cluster-down", is_flag=True, help="Confirm that no node of the old cluster serves the volume.")
-@click.option("--address", help="Floating IP, with prefix length. Default: the old one, so that clients stay mounted.")
+@click.option("--address", help="Floating IP, with prefix length. Default: the old one.")
+@click.option("--up-to-date", is_flag=True, help="Confirm that a copy lacks no write, so that clients stay mounted.")
 @probe_option
 @clients_option
 @load_options
@@ -92,6 +95,7 @@ def volume_import(
     network: str,
     data: dict[str, str],
     old_cluster_down: bool,
+    up_to_date: bool,
     no_probe: bool,
     lease_s: int | None,
     stopped: bool,
@@ -144,6 +148,7 @@ def volume_import(
             witness=found[-1].wwid if witness else "",
             data=data,
             start=not stopped,
+            generation=0 if up_to_date else new_generation(),
         )
         plan, state = plan_import(found, request), call(GetStatus())
         _refuse_conflicts(plan, found, state, reuse_name=reuse_name)
@@ -238,4 +243,5 @@ def _steps(plan: ImportPlan, names: dict[str, str]) -> Iterator[str]:
     if old is None and not label.clients:
         yield "it has no export until you run `hactl export import`"
     clients = "clients stay mounted" if plan.keeps_clients else "clients must mount it again"
+    clients = STALE if plan.keeps_clients and plan.is_stale else clients
     yield f"{'a node serves it' if label.wanted == 'started' else 'it stays stopped'} on {label.address}; {clients}"

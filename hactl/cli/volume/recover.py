@@ -17,6 +17,7 @@ from hactl.cli.disks.local import disk_of
 from hactl.cli.disks.orders import await_the_rest, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.change import look, wait_for_volume
+from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.start_stop import order_stop
 from hactl.cli.volume.stopped import find_stopped
@@ -110,14 +111,11 @@ def _recover_mirror(
         say("it is no longer a mirror afterwards; unmap its other LUNs from all nodes if they are on an array")
     for other in sorted(set(legs) - {leg}):
         say(f"the leg {name_of(other)} is OVERWRITTEN")
-    _agree(
-        "Unmount the volume on all clients first, because their caches may be newer. Continue?",
-        yes=yes,
-        planning=planning,
-    )
+    generation = announced_generation(found[leg])
+    _agree("Continue?", yes=yes, planning=planning)
     refuse_servable(look(name)[1])  # The question may have waited for long.
     _stop(name)
-    remains.continue_from(leg, load(config))
+    remains.continue_from(leg, load(config), generation)
     call(RescanDisks(volume=name, after="volume recover"))
     _withdraw_former_disks(volume, {wwid for label in found.values() for wwid in label.wwids})
     if not leg_choice.is_consistent(leg, found):
@@ -181,17 +179,18 @@ def volume_force(name: str, leg: str, yes: bool, planning: bool, config: Path) -
     refuse_servable(volume)
     forced = ForcedLeg.find(name, cluster, leg)
     steps = (f"this node makes {leg} the only LUN of volume {name}, and stops the volume", forced.loss)
+    generation = announced_generation(forced.label)
     Plan(steps=steps, stall="no node can serve it now").agree(planning=planning)
     last_use = f"It was last used in epoch {forced.label.epoch}: `hactl history --volume {name}` shows when."
     click.echo(f"{forced.loss}. {last_use}")
     confirm("The other leg must never be mapped to these nodes again. Continue?", yes=yes)
     refuse_servable(look(name)[1])  # the question may have waited for long
     call(StopVolume(volume=name))
-    forced.carry_out(cluster)
+    forced.carry_out(cluster, generation)
     call(RescanDisks(volume=name, after="volume force"))
     _withdraw_former_disks(volume, forced.label.wwids)
-    click.echo(f"volume {name} is on {leg} alone. Unmount it on all clients, whose caches may be newer; then run")
-    click.echo(f"`hactl volume check {name} --repair` and `hactl volume start {name}`")
+    click.echo(f"volume {name} is on {leg} alone")
+    click.echo(f"Run `hactl volume check {name} --repair` and `hactl volume start {name}`, and mount it again")
 
 
 def replace_lost(volume: VolumeStatus, lost: str, new: str, *, yes: bool, planning: bool, config: Path) -> None:
@@ -204,13 +203,15 @@ def replace_lost(volume: VolumeStatus, lost: str, new: str, *, yes: bool, planni
         f"this node takes {luns}, and records in its label that {named_wwid(new)} replaces {lost}",
         "a node that sees both serves the volume, and copies its data there",
     )
+    may_lose = replacement.may_lose_writes()
+    generation = announced_generation(replacement.luns.label) if may_lose else 0
     Plan(steps=steps, stall="no node can serve it now").agree(planning=planning)
-    if not yes and replacement.may_lose_writes():
+    if may_lose and not yes:
         confirm(f"If {some(replacement.sources)} failed before {lost}, the writes in between are lost. Continue?")
     if not replacement.begun:
         refuse_new_risks(new, load(config), say, accepted=volume.risk)
     refuse_servable(look(name)[1])  # the question may have waited for long
-    replacement.carry_out(cluster)
+    replacement.carry_out(cluster, generation)
     call(RescanDisks())
     _finish(volume)
 
@@ -225,12 +226,14 @@ def cancel_unserved(volume: VolumeStatus, ordered: set[str], *, yes: bool, plann
         return set() if planning else unbegun
     refuse_startable(volume)
     steps = (f"this node takes {some(cancellation.staying)}, and removes {some(cancellation.new)} from the volume",)
+    may_lose = cancellation.may_lose_writes()
+    generation = announced_generation(cancellation.luns.label) if may_lose else 0
     Plan(steps=steps, stall="it is not served now").agree(planning=planning)
-    if cancellation.may_lose_writes() and not yes:
+    if may_lose and not yes:
         confirm("md marked one of the old LUNs as failed. Writes that reached only the new LUN are lost. Continue?")
     refuse_startable(look(name)[1])  # the question may have waited for long
     order_the_rest(name)  # First, so that the change cannot begin again.
-    cancellation.carry_out(cluster)
+    cancellation.carry_out(cluster, generation)
     call(RescanDisks(volume=name, after="volume cancel-change"))
     _finish(volume)
     return set(cancellation.new)

@@ -1,7 +1,8 @@
-"""`hactl volume check`, `remove` and `accept-restore`, which need a stopped volume."""
+"""`hactl volume check`, `remove`, `accept-restore` and `reset-handles`, which need a stopped volume."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.disks.local import APPEAR_S
 from hactl.cli.disks.relay import RelayableCommand, may_relay, run_on
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
+from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.config.local_disks import is_local
 from hactl.config.settings import load
@@ -66,6 +68,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
     tools = FILE_SYSTEMS[stopped.luns.label.fstype]
     if discard_log and not (repair and tools.discard_log):
         fail("--discard-log needs --repair, and is only for XFS", Exit.USAGE)
+    generation = announced_generation(stopped.luns.label) if discard_log else 0
     steps = (
         f"this node reserves {stopped.luns.describe()}, and replays the journal if necessary",
         f"it runs `{' '.join(tools.repair if repair else tools.check)}` on the file system",
@@ -76,7 +79,7 @@ def volume_check(name: str, repair: bool, discard_log: bool, yes: bool, planning
         click.echo(DISCARD_WARNING)
         confirm(f"Discard the log of volume {name} if it cannot be replayed?", yes=yes)
     try:
-        outcome, errors = stopped.check(repair=repair, discard_log=discard_log)
+        outcome, errors = stopped.check(repair=repair, discard_log=discard_log, generation=generation)
     finally:
         call(RescanDisks())
     again = f"`hactl volume check {name} --repair"
@@ -199,25 +202,49 @@ def _await_forgotten(name: str, hint: str, timeout_s: float) -> None:
 def accept_restore(name: str, yes: bool, config: Path) -> None:
     """Accept LUNs that were restored to an earlier state.
 
-    This command is for a stopped LVM or md volume of which only some LUNs were restored. On LVM, the file system is
-    then a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. On md, the restored LUN is overwritten with a
-    full copy of the current data.
+    Run this command on the stopped volume after every restore of its disks. If the files went back in time, clients
+    that have the volume mounted then get "Stale file handle" instead of writing their newer caches into it.
+
+    If only some LUNs of an LVM volume were restored, the file system is a mixture of old and new blocks, and ANY FILE
+    MAY BE DAMAGED. On md, such a LUN is overwritten with a full copy of the current data.
     """
     stopped = find_stopped(name, config)
     stopped.require_usable()
-    copies = KINDS[stopped.luns.label.stack].copies
-    question = (
-        "Overwrite the restored LUN with the current data of the other LUNs?"
-        if copies
-        else "The file system is a mixture of old and new blocks, and ANY FILE MAY BE DAMAGED. Use it anyway?"
-    )
-    confirm(question, yes=yes)
-    wwids = stopped.accept_restore()
-    call(RescanDisks(volume=name, after="volume accept-restore"))
-    if not wwids:
-        unchanged(f"no LUN of volume {name} is older than the others")
+    label = stopped.luns.label
+    copies = stopped.is_lun_set and KINDS[label.stack].copies
     if copies:
+        say("a LUN that is older than the others is OVERWRITTEN with their data, and clients then stay mounted")
+    elif stopped.is_lun_set:
+        say("if a LUN is older than the others, old and new blocks are mixed, and ANY FILE MAY BE DAMAGED")
+    generation = announced_generation(label, "otherwise " if copies else "")
+    confirm(f"Accept the restore of volume {name}?", yes=yes)
+    wwids = stopped.accept_restore(generation)
+    call(RescanDisks(volume=name, after="volume accept-restore"))
+    if not wwids and not generation:
+        unchanged(f"no LUN of volume {name} is older than the others")
+    if not wwids:
+        click.echo(f"volume {name} is accepted. Run `hactl volume start {name}`, and mount it again.")
+    elif copies:
         click.echo(f"{some(wwids)} gets a full copy after `hactl volume start {name}`.")
     else:
-        click.echo(f"{some(wwids)} is accepted. Unmount volume {name} on all clients, whose caches may be newer.")
-        click.echo(f"Then run `hactl volume check {name} --repair` and `hactl volume start {name}`.")
+        click.echo(f"{some(wwids)} is accepted.")
+        click.echo(f"Run `hactl volume check {name} --repair` and `hactl volume start {name}`, and mount it again.")
+
+
+@click.command("reset-handles")
+@click.argument("name", type=VOLUME)
+@yes_option
+@config_option
+@changing
+def reset_handles(name: str, yes: bool, config: Path) -> None:
+    """Prepare a stopped volume for a downgrade to 0.5.0.
+
+    The volume gets the kind of file handles that older releases have. Unmount it on ALL clients first, because a mount
+    that an earlier restore has made stale can become usable again.
+    """
+    if not find_stopped(name, config).luns.label.handle_generation:
+        unchanged(f"volume {name} already has the file handles of release 0.5.0")
+    confirm(f"Is volume {name} unmounted on all clients?", yes=yes)
+    find_stopped(name, config).relabel(lambda label: replace(label, handle_generation=0))
+    call(RescanDisks(volume=name, after="volume reset-handles"))
+    click.echo(f"volume {name} has the file handles of release 0.5.0; start it with `hactl volume start {name}`")

@@ -68,7 +68,8 @@ def _written_for(label: Label) -> str:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportRequest:
     """`witness` is the WWID of the mirror witness, if one was named. `data` maps the former WWIDs of an adopted
-    volume's data LUNs to their present ones. `new_uuid` is for a volume whose UUID is lost with its labels."""
+    volume's data LUNs to their present ones. `new_uuid` is for a volume whose UUID is lost with its labels.
+    `generation` becomes the handle generation if the data may be older than what clients have seen, unless it is 0."""
 
     given: ChangeSettings
     identity: Identity
@@ -78,6 +79,7 @@ class ImportRequest:
     data: Mapping[str, str] = field(default_factory=dict)
     start: bool = True
     risk: str = ""
+    generation: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +92,8 @@ class ImportPlan:
     """The disks that get new partitions."""
     keeps_clients: bool = True
     """The floating IP stays, and with it the identity of the NFS server and the client records."""
+    is_stale: bool = False
+    """The file handles of the old clients become stale."""
     resumed: bool = False
     doubt: str | None = None
     """Why the old cluster may still be serving the volume."""
@@ -115,11 +119,20 @@ def plan_import(disks: Sequence[NamedDisk], request: ImportRequest) -> ImportPla
     else:
         plan = _taken(old or _rebuilt(disks, request), disks, request)
     plan = _with_settings(plan, request)
+    if request.generation and not plan.resumed and _may_be_older(plan, old, disks):
+        plan = replace(plan, label=plan.label.with_generation(request.generation), is_stale=True)
     keys = map(Key.parse, foreign_keys((key for disk in disks for key in disk.keys), request.identity.tag))
     epochs = [key.epoch for key in keys if _is_hactls(key)]
     label = replace(plan.label, epoch=max([plan.label.epoch, *epochs]))
     doubt = None if plan.resumed else _doubt(old, plan, [disk for disk in disks if disk.wwid in label.wwids], request)
     return replace(plan, label=label, old=old, doubt=doubt)
+
+
+def _may_be_older(plan: ImportPlan, old: Label | None, disks: Sequence[NamedDisk]) -> bool:
+    """Nothing shows how far a copy lags behind. A local disk has another WWID in each cluster without being one."""
+    if old is None or plan.loss or not plan.keeps_clients or plan.label.data_wwids != old.data_wwids:
+        return True
+    return any(disk.wwid != disk.former_wwid and not is_local(disk.former_wwid) for disk in disks)
 
 
 def _refuse(why: str) -> NoReturn:

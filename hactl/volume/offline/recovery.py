@@ -2,6 +2,7 @@
 
 Each operation has two parts, so that the command can ask the administrator in between. `find` only reads, and raises
 an error if the operation is not possible. `carry_out` fences the LUNs that are left, and writes to them.
+Its `generation` makes the file handles of the clients stale, unless it is 0.
 """
 
 from __future__ import annotations
@@ -61,9 +62,9 @@ class LostLunReplacement:
         """False if md recorded that the sources continued without the lost LUN."""
         return not all(ran_without_others(_md_superblock(self.luns.label.volume, device)) for device in self.sources)
 
-    def carry_out(self, cluster: Config) -> None:
-        devices = list(self.luns.devices.values())
-        replace_lost(devices, self.lost, self.new, cluster.identity, **epochs(self.luns.label.volume))
+    def carry_out(self, cluster: Config, generation: int) -> None:
+        devices, record = list(self.luns.devices.values()), epochs(self.luns.label.volume)
+        replace_lost(devices, self.lost, self.new, cluster.identity, **record, generation=generation)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,11 +92,13 @@ class Cancellation:
                 new.append(events(_md_superblock(name, device)))
         return rules.md_may_lose_writes(name, staying, new)
 
-    def carry_out(self, cluster: Config) -> None:
+    def carry_out(self, cluster: Config, generation: int) -> None:
         label, parts = self.luns.label, tuple(partition(device, 2) for device in self.staying)
         drop = Assembly(Stack.of(label.stack, label.volume, label.volume_uuid, parts)).drop_absent
-        reachable = (*self.luns.devices, *self.luns.left)
-        cancel_unserved(self.staying, label, cluster.identity, **epochs(label.volume), drop=drop, reachable=reachable)
+        seen, record = (*self.luns.devices, *self.luns.left), epochs(label.volume)
+        cancel_unserved(
+            self.staying, label, cluster.identity, **record, drop=drop, reachable=seen, generation=generation
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,8 +118,9 @@ class ForcedLeg:
         loss = rules.loss_of_forcing(newest, disk.wwid, disk.label)
         return cls(name=name, device=device, label=disk.label, loss=loss)
 
-    def carry_out(self, cluster: Config) -> None:
-        force_leg(self.device, {self.device: self.label}, cluster.identity, **epochs(self.name), settle=wait_for_writes)
+    def carry_out(self, cluster: Config, generation: int) -> None:
+        agreed, record = {self.device: self.label}, epochs(self.name)
+        force_leg(self.device, agreed, cluster.identity, **record, settle=wait_for_writes, generation=generation)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +138,7 @@ class MirrorRemains:
             raise RequestRefused(f"no disk of volume {luns.label.volume} can be read. Nothing was changed")
         return cls(devices=luns.devices, labels=labels)
 
-    def continue_from(self, leg: str, cluster: Config) -> None:
+    def continue_from(self, leg: str, cluster: Config, generation: int) -> None:
         agreed = {self.devices[wwid]: label for wwid, label in self.labels.items()}
         record = epochs(self.labels[leg].volume)
-        force_leg(self.devices[leg], agreed, cluster.identity, **record, settle=wait_for_writes)
+        force_leg(self.devices[leg], agreed, cluster.identity, **record, settle=wait_for_writes, generation=generation)

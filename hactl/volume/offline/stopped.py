@@ -70,6 +70,11 @@ class StoppedVolume:
     def name(self) -> str:
         return self.luns.label.volume
 
+    @property
+    def is_lun_set(self) -> bool:
+        """Whether LVM or md joins several LUNs, of which only some may have been restored."""
+        return restored.has_rounds(self.luns.label)
+
     def require_usable(self) -> None:
         """All LUNs must be there; of a mirror, a majority with a complete leg."""
         refuse_unfinished(self.luns.label)
@@ -103,19 +108,21 @@ class StoppedVolume:
         with current._owned(change=partial(changed_label, settings)):
             pass
 
-    def check(self, *, repair: bool, discard_log: bool) -> tuple[CheckOutcome, int]:
-        """Returns the outcome, and the number of errors that the superblock records afterwards."""
+    def check(self, *, repair: bool, discard_log: bool, generation: int = 0) -> tuple[CheckOutcome, int]:
+        """Returns the outcome, and the number of errors that the superblock records afterwards. The label gets the
+        handle `generation` first."""
         self.require_usable()
-        with self._checker() as (checker, before_write):
+        with self._checker(generation) as (checker, before_write):
             if repair:
                 before_write()
             outcome = checker.repair(discard_log=discard_log) if repair else checker.check(before_write)
             return outcome, checker.recorded_errors()
 
     @contextmanager
-    def _checker(self) -> Iterator[tuple[Checker, Callable[[], None]]]:
+    def _checker(self, generation: int = 0) -> Iterator[tuple[Checker, Callable[[], None]]]:
         """The function must be called before the file system is written."""
-        with self._owned() as (label, handle), self._file_system(label, handle) as storage:
+        owned = self._owned(change=lambda label: label.with_generation(generation))
+        with owned as (label, handle), self._file_system(label, handle) as storage:
             layer = partial(checked_layer, self.name, label.volume_uuid, label.protect_days)
             with layer(*storage) if label.thin else nullcontext(storage) as (device, before_write):
                 yield Checker(volume=self.name, fstype=label.fstype, device=device, say=self.say), before_write
@@ -179,12 +186,11 @@ class StoppedVolume:
             remove_volume(handle, list(self.luns.labelled.values()), emptied=with_data or label.stack == ADOPTED)
         return unerased
 
-    def accept_restore(self) -> tuple[str, ...]:
+    def accept_restore(self, generation: int) -> tuple[str, ...]:
         """Lets the volume be served although some LUNs went back, and returns their WWIDs. A restored member of an md
-        mirror is emptied, and the next primary copies all data to it. It can be repeated after an interruption."""
+        mirror is emptied, and the next primary copies all data to it. It can be repeated after an interruption.
+        In every other case the files went back, so the label gets the handle `generation`."""
         self.require_usable()
-        if not restored.has_rounds(self.luns.label):
-            raise RequestRefused(f"volume {self.name} is not an LVM or md volume on several LUNs. Nothing was changed")
         with self._owned() as (label, handle):
             wwids = restored.restored(read_labels(handle.luns, handle.spread, Stopwatch(time.monotonic)))
             if wwids and KINDS[label.stack].copies:
@@ -198,6 +204,9 @@ class StoppedVolume:
                     wipe(partition(self.luns.devices[wwid], 2))
                 for _ in range(COPIES):
                     update_label(handle, lambda label: replace(label, joining=joining))
+            else:
+                for _ in range(COPIES):
+                    update_label(handle, lambda label: label.with_generation(generation))
             restored.accept(handle, wwids)
         return wwids
 

@@ -267,8 +267,8 @@ def test_a_cancellation_takes_only_the_luns_that_stay(storage: Storage, monkeypa
     storage.add(replace(STARTED, wwids=("a", "c"), sizes=(SIZE, SIZE), stack="lvm", joining=("c",)))
     cancellation = recovery.Cancellation.find("v1", CONFIG)
     assert not cancellation.may_lose_writes()
-    cancellation.carry_out(CONFIG)
-    assert storage.label("a").wwids == ("a",) and len(dropped) == 1
+    cancellation.carry_out(CONFIG, generation=7)
+    assert (storage.label("a").wwids, storage.label("a").handle_generation) == (("a",), 7) and len(dropped) == 1
     assert storage.units["c"].may_write(b"n2") and not storage.units["a"].may_write(b"n2")
 
 

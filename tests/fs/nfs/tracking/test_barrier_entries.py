@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from fs.nfs.exports.channel import handle_key
 from fs.nfs.tracking import _kernel
 from fs.nfs.tracking._kernel import NEXT_PATHS, KernelNfsd
+from fs.nfs.tracking.entries import ClientInfo
 
 CLIENT, HOME, PROJECTS = b"client@10.0.0.1", b"7 \\x01", b"1 \\x07000000"
 
@@ -69,3 +71,18 @@ def test_a_restarted_recorder_knows_the_paths(nfsd: KernelNfsd, cache: Cache, tm
     cache.valid.clear()
     KernelNfsd(str(tmp_path), "/srv/v1/export").open_barrier(b"%s %s\n" % (CLIENT, HOME))
     assert list(cache.valid.values()) == [b"/t/home"]
+
+
+@pytest.mark.parametrize(("name", "leads_to"), [(b"Linux NFSv4.2 c1", "entrance"), (None, "entrance"), (b"", "export")])
+def test_in_a_later_generation_the_number_0_leads_only_other_clients_than_linux_to_the_root(
+    cache: Cache, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: bytes | None, leads_to: str
+) -> None:
+    nfsd, former, present = KernelNfsd(str(tmp_path), "/export", root=9), handle_key(0).encode(), handle_key(9).encode()
+    clients = [ClientInfo("1", b"ESXi", "10.0.0.2", "confirmed", "4.1", 0)]
+    clients += [] if name is None else [ClientInfo("2", name, "10.0.0.1", "confirmed", "4.2", 0)]
+    monkeypatch.setattr(nfsd, "clients", lambda: clients)
+    for key in (former, present):
+        nfsd.open_barrier(b"%s %s\n" % (CLIENT, key))
+    assert [os.path.basename(path).decode() for path in cache.valid.values()] == [leads_to, "export"]
+    assert (nfsd.export_path(former), nfsd.export_path(present)) == (None, "/export")
+    assert nfsd.close_barrier(CLIENT) and b"/export" not in cache.valid.values()
