@@ -17,6 +17,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from posixpath import basename, dirname
 
@@ -26,7 +27,7 @@ from fs.kernel._directory import ensure_directory
 from fs.kernel.words import quote, split
 from fs.model import Exportable
 from fs.nfs.exports.channel import ServedExports, handle_key
-from fs.nfs.tracking._kernel import NEXT_PATHS, PATHS
+from fs.nfs.tracking._kernel import ENTRANCE, NEXT_PATHS, PATHS
 from fs.rules.access import new_owner
 from fs.rules.table import INSIDE, ExportTable, ancestry, moved
 
@@ -41,12 +42,13 @@ _PINS = ".pins"
 class ExportTree:
     """Worker thread only."""
 
-    def __init__(self, volume: str, mount: Exportable, run: Path) -> None:
+    def __init__(self, volume: str, mount: Exportable, run: Path, generation: int = 0) -> None:
         self.missing: dict[str, str] = {}
         """Why nodes are not in the tree."""
         self._volume = volume
         self._mount = mount
         self._run = run
+        self._served = partial(ServedExports, generation=generation, entrance=str(run / ENTRANCE))
         self._trees = run / "exports"
         self._exists = self._trees.exists()
         self._root: Path | None = None
@@ -90,8 +92,8 @@ class ExportTree:
         self.missing, self._root, self._paths = {}, None, None
         if table.plain:
             self._paths = {} if self._exists else None
-            return ServedExports(table=table, nodes={str(self._mount.export): "/"})
-        served = ServedExports(table=table, nodes={}, uuid=self._mount.uuid())
+            return self._served(table=table, nodes={str(self._mount.export): "/"})
+        served = self._served(table=table, nodes={}, uuid=self._mount.uuid())
         layout = [(node, table.directory_of(node), table.is_mount(node), served.identity(node)) for node in table.nodes]
         shelves = [(export.path, export.snapshots) for export in table.exports if export.snapshots != INSIDE]
         digest = hashlib.sha256(repr([*layout, *shelves, *table.pinned]).encode()).hexdigest()[:12]
