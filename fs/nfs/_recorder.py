@@ -36,12 +36,15 @@ VIEWS_OPTION = "--export-with-views="
 """It replaces the other option, so that a release that shows snapshots in another way starts its own recorder."""
 MOUNT_OPTION = "--mount="
 """It is followed by TYPE:PATH of the file system, and precedes the other option."""
+ROOT_OPTION = "--root="
+"""It is followed by the number of the NFSv4 root, unless that is 0, and precedes the other options."""
 
 
 def main() -> None:
     arguments = sys.argv[1:]
     option = arguments.pop() if arguments[-1].startswith((EXPORT_OPTION, VIEWS_OPTION)) else ""
     mounted = arguments.pop().removeprefix(MOUNT_OPTION) if arguments[-1].startswith(MOUNT_OPTION) else ""
+    root = int(arguments.pop().removeprefix(ROOT_OPTION)) if arguments[-1].startswith(ROOT_OPTION) else 0
     fstype, _, mount = mounted.partition(":")
     pipefs, offset, size, *partitions = arguments
     record, run = Record(Room(tuple(partitions), int(offset), int(size))), os.path.dirname(pipefs)
@@ -54,7 +57,8 @@ def main() -> None:
     for partition in partitions:
         keep_writable(partition, _warn)
     relays.take_back_loan()
-    nfsd = KernelNfsd(run, option.partition("=")[2], has_views=option.startswith(VIEWS_OPTION), fstype=fstype)
+    export, has_views = option.partition("=")[2], option.startswith(VIEWS_OPTION)
+    nfsd = KernelNfsd(run, export, has_views=has_views, fstype=fstype, root=root)
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)
     folder = Folder(run, f"{pipefs}/nfsd")
     while True:

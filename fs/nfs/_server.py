@@ -24,6 +24,7 @@ from fs.nfs.exports import _exportd, identities
 from fs.nfs.exports._identities import IdentityResponder
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports._views import SnapshotSource, SnapshotViews
+from fs.nfs.exports.handles import root_number
 from fs.nfs.load import renewals, requests
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
@@ -63,13 +64,14 @@ class NfsServer:
         self.nfsd = Nfsd(spec)
         self.requests = Requests(spec, self.nfsd)
         self.governor = Governor(self.nfsd, files.io_done)
-        table, tree = table_of(spec.clients, spec.exports), ExportTree(name, files, run)
+        table, tree = table_of(spec.clients, spec.exports), ExportTree(name, files, run, spec.handle_generation)
         self.names = Resolver(name, background)
         self.views = SnapshotViews(name, files.export, run, snapshots, background) if snapshots else None
         self.exports = _exportd.ExportResponder(name, background, table, tree, self.names, self.views)
         room = split_room(spec.room).clients
         export, mount = str(files.export), f"{spec.fstype}:{files.path}"
-        self.tracker = Tracker(name, self.nfsd.pipefs, run, room, export, has_views=bool(snapshots), mount=mount)
+        has_views, root = bool(snapshots), root_number(spec.handle_generation)
+        self.tracker = Tracker(name, self.nfsd.pipefs, run, room, export, has_views=has_views, mount=mount, root=root)
         self.clients = ClientRoster(self.nfsd, self.tracker, spec.grace_s)
         self.delegations = Delegations(files)
         self.dormant: frozenset[bytes] = frozenset()

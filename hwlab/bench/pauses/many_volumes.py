@@ -46,6 +46,7 @@ def measure_shared(measurement: Measurement) -> None:
 
 def _downgrade(measurement: Measurement, cluster: BenchCluster) -> list[str]:
     """Installs the previous release. Each installation moves the node's volumes away, so the primary comes last."""
+    setup.allow_older_releases(cluster.lab, measurement.log)
     servers = [volume["server"] for volume in cluster.settled().values()]
     for node in sorted(cluster.running(), key=lambda node: servers.count(node.name)):
         setup.install([node], measurement.log, ensure_previous)
