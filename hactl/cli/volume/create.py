@@ -33,6 +33,7 @@ from hactl.cli.options import (
     warn,
     whole_seconds,
 )
+from hactl.cli.volume.handles import first_generation
 from hactl.config.settings import load
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
@@ -184,6 +185,7 @@ def volume_add(
     servers = new.nodes or [disk.node for disk in own_disks if disk.device]
     new = checked_in_cluster(new, call(GetStatus()), probe=not no_probe, servers=servers)
     require_private_new(new, legs)
+    new = replace(new, handle_generation=first_generation())
     with local.shared(own_disks, claim) if own_disks else nullcontext(names) as devices:
         for line in checked_erasures(devices, cluster, None if own_disks else call(GetStatus())) if force else ():
             say(line)

@@ -32,6 +32,7 @@ from hactl.cli.volume.change import (
     wait_for_volume,
 )
 from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days, refuse_older_nodes
+from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.snapshots.requests import agree_to, listing, removal
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped
@@ -39,6 +40,7 @@ from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.volumes import RescanDisks
+from hactl.volume.handles import with_orders
 from hactl.volume.settings import checked_schedule
 
 
@@ -125,8 +127,7 @@ def snapshot_restore(volume: str, name: str, yes: bool, planning: bool, config: 
     """Put a whole stopped volume back to a snapshot.
 
     NAME may be `newest`, which skips the contents that an earlier restore has replaced. The restore takes effect when
-    the volume next starts. Unmount the volume on all clients first, because their caches would be newer than the
-    files.
+    the volume next starts. Clients that have it mounted then get "Stale file handle", and must mount it again.
     """
     look(volume)
     stopped = find_stopped(volume, config)
@@ -138,27 +139,27 @@ def snapshot_restore(volume: str, name: str, yes: bool, planning: bool, config: 
         name = next((snapshot.name for snapshot in reversed(snapshots) if not snapshot.discarded), name)
     if name not in names:
         fail(f"there is no snapshot {name!r} (it has: {', '.join(names) or 'none'}). Nothing was changed", Exit.REFUSED)
+    may_renew = bool(announced_generation(stopped.luns.label))
     steps = (
         f"at its next start, all files of volume {volume} return to snapshot {name}",
         "its present contents become a new snapshot, and the other snapshots stay",
-        "all clients must mount the volume again",
     )
     if clients := stopped.last_clients():
-        warn(f"{some(clients)} had the volume mounted when it stopped; unmount it there before the start (`umount -f`)")
+        warn(f"{some(clients)} had the volume mounted when it stopped")
     Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
     confirm(f"Undo all changes of volume {volume} since snapshot {name}?", yes=yes)
-    order(volume, config, RESTORE, name)
+    order(volume, config, RESTORE, name, may_renew=may_renew)
     click.echo(f"volume {volume} returns to snapshot {name} at `hactl volume start {volume}`")
 
 
-def order(volume: str, config: Path, verb: str, name: str) -> None:
+def order(volume: str, config: Path, verb: str, name: str, *, may_renew: bool = False) -> None:
     stopped = find_stopped(volume, config)
     catalog, before = stopped.catalog(), stopped.luns.label.snapshot_orders
     if catalog is None or name not in catalog.names_after(before):
         fail(f"snapshot {name} has been removed meanwhile. Nothing was changed", Exit.REFUSED)
     if (orders := catalog.with_order(before, verb, name)) == before:
         unchanged(f"volume {volume} already returns to snapshot {name} at its next start")
-    find_stopped(volume, config).relabel(lambda label: replace(label, snapshot_orders=orders))
+    find_stopped(volume, config).relabel(lambda label: with_orders(label, orders, catalog, may_renew=may_renew))
     call(RescanDisks(volume=volume, after=f"volume snapshot {verb} {name}"))
 
 
@@ -179,7 +180,7 @@ def snapshot_cancel(volume: str, config: Path) -> None:
         unchanged(f"nothing is pending for the snapshots of volume {volume}")
 
     def cancelled(label: Label) -> Label:
-        label = replace(label, snapshot_orders=())
+        label = with_orders(label, (), catalog)
         return label if catalog else replace(label, thin=False, snapshot_schedule="", protect_days=UNPROTECTED)
 
     find_stopped(volume, config).relabel(cancelled)
