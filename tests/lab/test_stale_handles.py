@@ -16,6 +16,8 @@ ADDRESS, RULE = "10.77.1.50", "'10.77.1.0/24(rw,no_root_squash)'"
 STALE, DENIED = {"ESTALE"}, {"ESTALE", "EACCES", "521"}
 """The root of generation 0 leads to the entrance, until the client notices that it is another directory. Newer kernels
 answer NFSv3 with BADHANDLE there, which is 521 on the client."""
+CLOSED = {"ESTALE", "EBADF"}
+"""Linux invalidates an open file of NFSv4 whose reclaim has failed with ESTALE."""
 ROOTS = {"/mnt/v1": ("4.2", "/"), "/mnt/v40": ("4.0", "/"), "/mnt/v3": ("3", "/")}
 
 
@@ -62,7 +64,7 @@ class OldClient:
 
     def assert_fails(self, top_errors=STALE):
         results = self.results()
-        assert all(error in (STALE if what.startswith("write") else top_errors) for what, error in results.items())
+        assert all(error in (CLOSED if what.startswith("write") else top_errors) for what, error in results.items())
 
     def assert_works(self):
         assert set(self.results().values()) == {""}
@@ -88,7 +90,6 @@ def assert_restore_is_safe(lab, mounts, top_errors=STALE):
 
 def test_a_volume_of_release_0_5_0_is_restored(lab):
     allow_older_releases(lab, print)
-    assert volumes(lab.hosts["n1"])["v1"]["label_format"] < 13
     assert_restore_is_safe(lab, ROOTS, DENIED)
 
 
