@@ -91,7 +91,7 @@ def allow_older_releases(lab: Lab, log: LogFunction) -> None:
             client.sh(unmount, timeout_s=START_S)
         for words in ("stop", "reset-handles --yes", *["start"] * (row["wanted"] == "started")):
             lab.hosts[row["server"] or nodes[0].name].sh(f"hactl volume {words} {row['name']}", timeout_s=2 * START_S)
-        if volume is not None and volume.name == row["name"]:
+        if volume is not None and volume.name == row["name"] and row["wanted"] == "started":
             wait_until_serving(volume, nodes)
             for client in clients:
                 mount(client, volume)

@@ -14,7 +14,7 @@ from hwlab.cluster import setup
 from hwlab.cluster.client import degraded
 from hwlab.cluster.commands import query
 from hwlab.errors import LabError
-from hwlab.image.package import Release
+from hwlab.image.package import Release, ensure_package
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.topology import HostRole
 from hwlab.runner.feed import Feed
@@ -44,6 +44,8 @@ class BenchCluster:
     def install(self, release: Release) -> None:
         """Starts the nodes that are off. Those with another build restart their daemons."""
         self.settled()
+        if release is not ensure_package:
+            setup.allow_older_releases(self.lab, self._measurement.log)
         setup.install(self.nodes, self._measurement.log, release)
         self.settled()
 
