@@ -146,7 +146,7 @@ class Advice:
             *([name] for name in discarded),
             *(names[:end] for end in range(1, len(names) + 1)),
         )
-        chosen = next(choice for choice in choices if self._frees(choice) >= wanted)
+        chosen = next((choice for choice in choices if self._frees(choice) >= wanted), names)
         if self._frees(chosen[-1:]) >= wanted:
             chosen = chosen[-1:]
         reasons = {reason for name in chosen for reason in self.protections.get(name, ())}
