@@ -283,7 +283,7 @@ class Locker(Worker):
         super().__init__(client, uid, root, *arguments)
 
     def step(self) -> None:
-        if self._acquire():
+        if not owner(self._path) and self._acquire():
             time.sleep(self.rng.uniform(0, 0.05))
             self.check()
             self.release()
@@ -295,12 +295,13 @@ class Locker(Worker):
         self._by_directory = self.rng.random() < 0.5
         create = self._path.mkdir if self._by_directory else lambda: self._path.hardlink_to(self._token)
         name = "mkdir" if self._by_directory else "link"
-        self._held = not owner(self._path) and self.attempt(name, create, lambda: owner(self._path) == self.uid)
+        self._held = self.attempt(name, create, lambda: owner(self._path) == self.uid)
         self._from_ns = time.monotonic_ns()
         return self._held
 
     def seize(self, after_s: float) -> None:
-        """Waits for the lock, and keeps it until `release`."""
+        """Waits for the lock, and keeps it until `release`. It does not look first, because a client can keep a removed
+        name in its cache, also without any fault (docs/manual/applications.md)."""
         self.paused = True
         time.sleep(after_s)
         while not self._acquire():
