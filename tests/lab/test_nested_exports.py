@@ -140,6 +140,8 @@ def in_one_request(client, snapshot):
     client.command.put({"/run/compound_client.py": HERE / "compound_client.py"})
     with mounted(client, "/") as top:
         client.sh(f"ls {top}/.snapshots {top}/wide/.snapshots", timeout_s=90)
+    # The answer for the Linux client at the same address stays valid for a few seconds.
+    wait_until(lambda: client.sh("python3 /run/compound_client.py /wide", timeout_s=90) == OK, "the real root", 30)
     for path, wanted in (f"/.snapshots/{snapshot}/db/file", WRONG_FLAVOR), (f"/wide/.snapshots/{snapshot}/file", OK):
         if (status := client.sh(f"python3 /run/compound_client.py {path}", timeout_s=90)) != wanted:
             yield f"one request for {path} gets {status}, not {wanted}"
