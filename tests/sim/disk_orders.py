@@ -44,6 +44,7 @@ class World(local_disks.World):
     def __init__(self, seed):
         super().__init__(seed)
         self.named = {node.nexus.decode(): node for node in self.everybody}
+        self.issued_s = {}
         self.directives = {
             DISK_SUBJECT + wwid: Directive(on=True, host=host, address=f"192.0.2.{host}", leg=host < 3)
             for host, wwid in enumerate(self.WWIDS, start=1)
@@ -106,6 +107,9 @@ class World(local_disks.World):
 
     def facts(self):
         nodes = {name: self._member(node) for name, node in self.named.items()}
+        for subject, issued_s in self.issued_s.items():  # `Directives.count_time` does this in hactld.
+            directive, age_ms = self.directives[subject], int((self.now_s - issued_s) * 1000)
+            self.directives[subject] = replace(directive, spent_ms=min(age_ms, directive.lasts_ms))
         return examples.ordered(examples.facts(int(self.now_s * 1000), **nodes), self.directives)
 
     def _member(self, node):
@@ -152,6 +156,7 @@ class World(local_disks.World):
     def issue(self, directives):
         for subject, directive in directives.items():
             self.directives[subject] = replace(directive, number=self.directives.get(subject, directive).number + 1)
+            self.issued_s[subject] = self.now_s
 
     def order(self, *hosts, leaves=""):
         """As a command that is killed at once. The second host gets a mirror witness. Raises RequestRefused."""
