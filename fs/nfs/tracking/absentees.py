@@ -3,8 +3,8 @@
 nfsd keeps such a client for a day, and every failover in that time would wait for it. It gives the client's locks to
 anyone who asks, so the record protects nothing that the client can count on.
 
-  G1  A client is gone if it has not renewed its NFS lease for `GONE_S` after its end, behind closed barriers, and nfsd
-      shows the lease as expired. For a part of that time, the recorder renews it instead (`silence.py`).
+  G1  A client is gone if nfsd has shown its NFS lease as expired for `GONE_S`, behind closed barriers. The time in
+      which the recorder renews the lease (`silence.py`) does not count, because a renewal hides a simultaneous request.
   G2  Only the time counts in which another client was reachable, because all clients look dead to a cut-off primary.
   G3  A client that is gone counts as dormant. It is on the record again before any request can use its locks (Z1 of
       `dormancy.py`), and at the next look after a mere renewal.
@@ -43,11 +43,10 @@ class Absentees:
         # A client that has rebooted has two entries for a moment.
         entries = [client.entry for client in self._nfsd.clients() if client.name in pinned] if pinned else []
         infos = [info for info in map(self._nfsd.info, entries) if info is not None]
-        absent = {info.name for info in infos} - {info.name for info in infos if not self._has_lapsed(info)}
+        absent = {info.name for info in infos} - {info.name for info in infos if info.status not in EXPIRED}
         witnessed_s = min(now_s - before_s, AUDIT_S) if absent and self._hears_a_client() else 0.0
         self._absent_s = {name: self._absent_s.get(name, -witnessed_s) + witnessed_s for name in absent}
         gone = frozenset(name for name, absent_s in self._absent_s.items() if absent_s >= GONE_S)
-        gone -= {info.name for info in infos if info.status not in EXPIRED}
         self._excused = gone | frozenset(pinned if self._excused is None else self._excused).intersection(dormant)
         return gone
 

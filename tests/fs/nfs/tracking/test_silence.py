@@ -56,9 +56,11 @@ def test_a_renewal_does_not_stand_in_for_the_proof_that_no_lock_request_is_runni
     assert A not in server.disk.may_reclaim and server.status[A] == "confirmed"
 
 
-def test_a_dead_holder_leaves_the_record_two_minutes_after_its_own_lease_has_ended():
+def test_a_dead_holder_leaves_the_record_two_minutes_after_its_lease_has_expired():
+    """A renewal hides a request that ends in the same second, so only the silence after the last one is proven."""
     server = Expiring({A: Holding.LOCKS, B: Holding.NOTHING})
-    server.wait(125 - server.seconds_until_expiry(A), busy=[B])
+    server.seconds_until_expiry(A)
+    server.wait(119, busy=[B])
     assert A in server.disk.may_reclaim
     server.wait(10, busy=[B])
     assert A not in server.disk.may_reclaim
