@@ -4,11 +4,11 @@ A file handle names its export by a number or a UUID, and nfsd answers ESTALE if
 generation gives every node of the tree another identity. Generation 0 changes none. The identities of snapshots stay,
 because their contents never change.
 
-nfsd looks up the number 0 for PUTROOTFH, so that one must always lead somewhere, and cannot make the handles of
-generation 0 stale by itself. In other generations it leads to the *entrance*: an empty directory that nobody may read,
-and that is exported with the root's new number. PUTROOTFH therefore returns the handle of the real root. An old handle
-of a file is stale there because of NFSEXP_V4ROOT, and the old root is stale for the client because its inode number has
-changed.
+nfsd looks up the number 0 for PUTROOTFH, so that number must always lead somewhere, and the handles of generation 0 do
+not become stale automatically. In other generations it leads to the *entrance*: an empty directory that no client may
+read, and that is exported with the root's new number. PUTROOTFH therefore returns the handle of the real root. An old
+handle of a file is stale there because of NFSEXP_V4ROOT, and the old root is stale for the client because its inode
+number has changed.
 
 Linux continues from the handle that it got (`nfs4_xdr_enc_lookup_root` in fs/nfs/nfs4xdr.c). Other clients send LOOKUP
 directly after PUTROOTFH, so the recorder leads their addresses to the real root (`tracking/_kernel.py`).
