@@ -52,8 +52,9 @@ class PoolUsage:
     refuses_writes: bool = False
     read_only_clients: tuple[str, ...] = ()
     is_exhausted: bool = False
-    problem: str = ""
     """Writes fail, because protected snapshots use the remaining space."""
+    problem: str = ""
+    """Says why writes fail now."""
     warning: str = ""
     """Says that the space will soon run out."""
     history_warning: str = ""

@@ -32,9 +32,10 @@ METRICS_PORT = 9747
 CLUSTER = "demo"
 COROSYNC = "corosync"
 
-# On the first node, files for what was created already: an empty list of volumes may mean "not found yet".
 HANDLES_FORMAT = 13
 """The format of a label that has a handle generation."""
+
+# On the first node, files for what was created already: an empty list of volumes may mean "not found yet".
 MARKER_DIR = "/var/lib/hwlab"
 
 LUN_TIMEOUT_S = 60.0

@@ -279,7 +279,7 @@ def first_protect_days() -> int:
         return UNPROTECTED
     if behind := [node.name for node in nodes if node.label_format < ADAPTIVE_FORMAT]:
         fixed = f"the snapshots are protected for {protection.DEFAULT_DAYS} days"
-        warn(f"{', '.join(behind)}: too old, so {fixed}; later run `hactl volume snapshot protect --adaptive`")
+        warn(f"{', '.join(behind)}: too old, so {fixed}; later run `hactl volume snapshot protect VOLUME --adaptive`")
         return protection.DEFAULT_DAYS
     return ADAPTIVE
 
