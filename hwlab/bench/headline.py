@@ -1,12 +1,17 @@
 """The part `headline`: the client pauses of the README, from the same hosts in one run."""
 
+from dataclasses import replace
+
 from hwlab.bench.figures import ratio, spread
-from hwlab.bench.local.builds import BUILDS, THIS, MirrorBuild, in_turns
+from hwlab.bench.local.builds import PREVIOUS, THIS, MirrorBuild, in_turns
 from hwlab.bench.local.outages import FAILOVER, LOCAL_MOVE, MOVE, PRIMARY_DIES, SHARED
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import pacemaker, peer
 from hwlab.bench.pauses.cluster import BenchCluster
+from hwlab.image.package import ensure_commit
 
+RELEASED = replace(PREVIOUS, title="hactl 0.5.0", suffix=", 0.5.0", release=ensure_commit("59c6521f"))
+BUILDS = (THIS, RELEASED)
 TUNED = "Pacemaker, fastest settings"
 STARTED_S = 6.0
 """By then, udev has handled the devices of a volume that has just started."""
@@ -20,7 +25,7 @@ def measure(measurement: Measurement) -> None:
         cluster = BenchCluster(lab, measurement)
         for build in reversed(BUILDS):
             build.add_mirror(cluster)
-        for build in in_turns(measurement.runs):
+        for build in in_turns(measurement.runs, BUILDS):
             measure_pauses(cluster, build, build.suffix)
         cluster.install(THIS.release)
         cluster.hactl("config", "set", *VIRTUAL_TIMING)
