@@ -63,11 +63,7 @@ class NetlinkSocket:
 
     def dump(self, message: Any, kind: int) -> list[Any]:
         """All objects of a kind."""
-        return [_decode(message, data) for data in self.dump_bytes(message, kind)]
-
-    def dump_bytes(self, message: Any, kind: int) -> list[bytes]:
-        """As `dump`, without the decoding, which takes longer than the request."""
-        return list(self._request(message, kind, NLM_F_DUMP))
+        return [_decode(message, data) for data in self._request(message, kind, NLM_F_DUMP)]
 
     def _request(self, message: Any, kind: int, flags: int) -> Iterator[bytes]:
         """Yields each message of the reply."""

@@ -56,6 +56,8 @@ class Host:
     stamp_s: float = 0.0
     heard_s: float = 0.0
     """The last stamp that the client caused itself."""
+    sent_s: float = 0.0
+    """When it last sent data. It renews its lease while requests run too, and these may end long after it is off."""
     courtesy: bool = False
     long_off: bool = False
     """It was off for minutes, and no request of it has passed a barrier since."""
@@ -121,6 +123,10 @@ class World:
                 host.stamp_s, host.courtesy = self.time_s, False
                 self.counts["renewed"] += 1
 
+    def received_s(self) -> dict[str, float]:
+        self.work()
+        return {host.address: host.sent_s for host in sorted(self.hosts, key=lambda host: host.sent_s) if host.entry}
+
     def clients(self) -> list[ClientInfo]:
         self.work()
         return [self._info(host)._replace(status="confirmed", silent_s=0) for host in self.hosts if host.entry]
@@ -173,6 +179,8 @@ class World:
         host = self.dice.choice(self.hosts)
         if host.running:
             self._advance(host, self.dice.choice(host.running))
+        if not host.off:
+            host.sent_s = self.time_s
         if host.off:
             host.courtesy = not host.running and self.time_s > host.stamp_s + LEASE_S
         elif host.entry is None:
@@ -185,7 +193,7 @@ class World:
         elif self.time_s > host.heard_s + 3 and not host.running:
             host.stamp_s, host.heard_s, host.courtesy = self.time_s, self.time_s, False
         for each in self.hosts:
-            each.long_off |= each.off and self.time_s > each.heard_s + LONG_OFF_S
+            each.long_off |= each.off and self.time_s > min(each.heard_s, each.sent_s) + LONG_OFF_S
             each.long_off &= not any(request.passed for request in each.running) or each.off
             lost = each.must_be_recorded and any(each.name not in record.may_reclaim for record in self.disk)
             assert not lost, f"a failover at {self.time_s:.3f} s would lose the state of {each}"

@@ -33,9 +33,9 @@ def recorded(world, host):
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_holder_that_is_off_for_minutes_leaves_the_record_until_it_renews_its_lease(restart):
     world, holder = idle_holder()
-    world.switch_off_for(holder, 190)
+    world.switch_off_for(holder, 100)
     assert recorded(world, holder) and holder.name in world.keeper.idle_clients.pinned
-    world.switch_off_for(holder, 25)
+    world.switch_off_for(holder, 100)
     assert not recorded(world, holder) and holder.name not in world.keeper.idle_clients.pinned
     holder.off = False
     while holder.courtesy:

@@ -2,28 +2,22 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import socket
 import threading
 import time
 from collections.abc import Callable
 
-from pyroute2.netlink.diag import SOCK_DIAG_BY_FAMILY, SS_CLOSE_WAIT, SS_ESTABLISHED, inet_diag_req
-
 from fs.errors import FsError
-from fs.kernel._netlink import NetlinkSocket
 from fs.model import VolumeSpec
 from fs.nfs._nfsd import Nfsd
-from fs.nfs.load import requests
+from fs.nfs.load import _connections, requests
 from fs.nfs.load.requests import ClientConnection, Queues
 from fs.peers import NFS_PORT
 
 _log = logging.getLogger(__name__)
 
 _MODULES = ("sch_ingress", "cls_bpf", "tcp_diag")
-_NETLINK_SOCK_DIAG = 4
-_WITH_TCP_INFO = 1 << 1
 _POLL_S = 0.002
 
 
@@ -42,8 +36,7 @@ class Requests:
         self._rehearsed = True
         try:
             refuse()
-            with contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
-                self._queues(diag)
+            self._queues()
         except OSError as error:
             _log.warning(
                 "volume=%s clients will get false errors in planned moves: this kernel cannot hold "
@@ -60,16 +53,14 @@ class Requests:
         deadline = time.monotonic() + within_s
         try:
             refuse()
-            with self._connect(deadline) as last, contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
-                _wait(deadline, "requests are waiting for an nfsd thread", lambda: not self._queues(diag).unread)
+            with self._connect(deadline) as last:
+                _wait(deadline, "requests are waiting for an nfsd thread", lambda: not self._queues().unread)
                 if hangs:
                     time.sleep(_left_s(deadline) / 2)  # The other threads answer their requests meanwhile.
                     raise TimeoutError("a request hangs in the kernel")
                 self._leave_one_thread(deadline)
                 self._call(last, deadline)
-                _wait(
-                    deadline, "replies are waiting for the network", lambda: not self._queues(diag, withholding).unsent
-                )
+                _wait(deadline, "replies are waiting for the network", lambda: not self._queues(withholding).unsent)
         except OSError as error:
             raise FsError(
                 self.spec.name,
@@ -99,20 +90,10 @@ class Requests:
                 raise ConnectionError("nfsd closed the connection")
 
     def connections(self) -> list[ClientConnection]:
-        with contextlib.closing(NetlinkSocket(_NETLINK_SOCK_DIAG)) as diag:
-            return list(map(requests.connection, self._dump(diag)))
+        return list(map(requests.connection, _connections.dump(self._server.family)))
 
-    def _queues(self, diag: NetlinkSocket, withholding: bool = False) -> Queues:
-        return requests.queues(self._dump(diag), withholding=withholding)
-
-    def _dump(self, diag: NetlinkSocket) -> list[bytes]:
-        message = inet_diag_req()
-        message["sdiag_family"] = self._server.family
-        message["sdiag_protocol"] = socket.IPPROTO_TCP
-        message["idiag_ext"] = _WITH_TCP_INFO
-        message["idiag_states"] = 1 << SS_ESTABLISHED | 1 << SS_CLOSE_WAIT
-        message["idiag_sport"] = NFS_PORT
-        return diag.dump_bytes(message, SOCK_DIAG_BY_FAMILY)
+    def _queues(self, withholding: bool = False) -> Queues:
+        return requests.queues(_connections.dump(self._server.family), withholding=withholding)
 
 
 def _wait(deadline: float, what: str, done: Callable[[], bool]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import math
 import os
+import socket
 import stat
 import sys
 import time
@@ -15,6 +16,8 @@ from fs.errors import Tolerated
 from fs.kernel._libc import Descriptor
 from fs.kernel.words import quote, unquote
 from fs.nfs._inodes import open_inode
+from fs.nfs.load import _connections
+from fs.nfs.load.requests import connection
 from fs.nfs.tracking._renewals import Renewals
 from fs.nfs.tracking._view_paths import REFUSED, ViewPaths, identity_in
 from fs.nfs.tracking.dormancy import address_of
@@ -135,6 +138,14 @@ class KernelNfsd:
 
     def renew(self, clients: Collection[ClientInfo]) -> None:
         self._renewals.send(clients)
+
+    def received_s(self) -> dict[str, float]:
+        family = socket.AF_INET6 if any(":" in client.address for client in self._known.values()) else socket.AF_INET
+        found = []
+        with suppress(OSError):  # The kernel lacks tcp_diag.
+            found = sorted(map(connection, _connections.dump(family)), key=lambda each: -each.silent_s)
+        now_s = self.now_s()
+        return {each.host: now_s - each.silent_s for each in found}
 
     def forget_clients(self) -> None:
         self._known, self._lease_s = {}, 0

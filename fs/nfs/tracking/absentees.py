@@ -3,8 +3,9 @@
 nfsd keeps such a client for a day, and every failover in that time would wait for it. It gives the client's locks to
 anyone who asks, so the record protects nothing that the client can count on.
 
-  G1  A client is gone if nfsd has shown its NFS lease as expired for `GONE_S`, behind closed barriers. The time in
-      which the recorder renews the lease (`silence.py`) does not count, because a renewal hides a simultaneous request.
+  G1  A client is gone if it has not renewed its NFS lease for `GONE_S` after its end, behind closed barriers, and nfsd
+      shows the lease as expired. The time in which the recorder renews it instead (`silence.py`) counts only if the
+      client's address has a connection that proves the silence.
   G2  Only the time counts in which another client was reachable, because all clients look dead to a cut-off primary.
   G3  A client that is gone counts as dormant. It is on the record again before any request can use its locks (Z1 of
       `dormancy.py`), and at the next look after a mere renewal.
@@ -16,7 +17,7 @@ from collections.abc import Collection
 
 from fs.nfs.tracking.dormancy import AUDIT_S, EXPIRED
 from fs.nfs.tracking.entries import ClientInfo
-from fs.nfs.tracking.sessionless import LeasePort
+from fs.nfs.tracking.silence import SilentClients
 
 GONE_S = 120.0
 RETURN_LOOK_S = 1.0
@@ -26,7 +27,7 @@ RETURN_LOOK_S = 1.0
 class Absentees:
     """The absent lock holders of one server."""
 
-    def __init__(self, nfsd: LeasePort) -> None:
+    def __init__(self, nfsd: SilentClients) -> None:
         self._nfsd = nfsd
         self._looked_s = nfsd.now_s()
         self._absent_s: dict[bytes, float] = {}
@@ -43,10 +44,12 @@ class Absentees:
         # A client that has rebooted has two entries for a moment.
         entries = [client.entry for client in self._nfsd.clients() if client.name in pinned] if pinned else []
         infos = [info for info in map(self._nfsd.info, entries) if info is not None]
-        absent = {info.name for info in infos} - {info.name for info in infos if info.status not in EXPIRED}
+        absent = {info.name for info in infos} - {info.name for info in infos if not self._has_lapsed(info)}
         witnessed_s = min(now_s - before_s, AUDIT_S) if absent and self._hears_a_client() else 0.0
         self._absent_s = {name: self._absent_s.get(name, -witnessed_s) + witnessed_s for name in absent}
-        gone = frozenset(name for name, absent_s in self._absent_s.items() if absent_s >= GONE_S)
+        long_gone = [info for info in infos if info.status in EXPIRED and self._absent_s.get(info.name, 0) >= GONE_S]
+        proven = set(self._nfsd.proven_silent(long_gone, now_s - GONE_S))
+        gone = frozenset(info.name for info in proven) - {info.name for info in infos if info not in proven}
         self._excused = gone | frozenset(pinned if self._excused is None else self._excused).intersection(dormant)
         return gone
 

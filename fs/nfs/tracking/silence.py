@@ -5,15 +5,19 @@ any other client, and drops all its state when the host is short of memory. Ever
 the recorder sends a DESTROY_CLIENTID, which nfsd refuses for a client with a session (`nfsd4_destroy_clientid` in Linux
 fs/nfsd/nfs4state.c).
 
-nfsd then shows the time since that renewal as the client's silence, so `Renewed` corrects it. Only clients that hold
-state which must be reclaimed, and dormant ones, are renewed. For the others, `dormancy.py` still needs nfsd's own
-finding that the lease has run out (Z4).
+nfsd then shows the time since that renewal as the client's silence, so `Renewed` corrects it. A renewal hides a request
+of the same moment, which only the client's TCP connections show.
+
+Only clients that hold state which must be reclaimed, and dormant ones, are renewed. For the others, `dormancy.py` still
+needs nfsd's own finding that the lease has run out (Z4).
 """
 
 from __future__ import annotations
 
+import math
 import struct
-from collections.abc import Callable, Collection
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple, Protocol
 
 from fs.nfs.tracking.entries import ClientInfo, Holding
@@ -35,6 +39,9 @@ _NFS, _COMPOUND, _MINOR_VERSION, _DESTROY_CLIENTID = 100003, 1, 1, 57
 class RenewalPort(LeasePort, Protocol):
     def renew(self, clients: Collection[ClientInfo]) -> None:
         """Does not wait for nfsd."""
+
+    def received_s(self) -> Mapping[str, float]:
+        """Returns when data last arrived from each address that has a connection."""
 
 
 class Renewed(NamedTuple):
@@ -90,17 +97,37 @@ class SilentClients:
             return info
         return info._replace(silent_s=silent_s)
 
+    def proven_silent(self, clients: Collection[ClientInfo], since_s: float) -> list[ClientInfo]:
+        """Returns those of the silent `clients` for which no renewal can hide a request since that time."""
+        renewed = {entry for entry, (_, each) in self._renewed.items() if each.at_s + _ROUNDING_S > since_s}
+        received_s = self._nfsd.received_s() if any(client.entry in renewed for client in clients) else {}
+        return [c for c in clients if c.entry not in renewed or received_s.get(c.address, math.inf) <= since_s]
+
+    def _notice_hidden_requests(self, due: Collection[str], now_s: float) -> None:
+        """The data from an address with several clients may be another one's, and must not keep a dead one's locks."""
+        entries = {entry for entry in self._renewed.keys() & due if now_s < self._renewed[entry][1].at_s + PATIENCE_S}
+        if not entries:
+            return
+        clients, received_s = self.clients(), self._nfsd.received_s()
+        sharing = Counter(client.address for client in clients)
+        for client in (each for each in clients if each.entry in entries and sharing[each.address] == 1):
+            name, renewed = self._renewed[client.entry]
+            if abs((heard_s := received_s.get(client.address, math.inf)) - renewed.at_s) <= _ROUNDING_S:
+                self._renewed[client.entry] = name, renewed._replace(heard_s=heard_s)
+
     def look(self, is_dormant: Callable[[bytes], bool]) -> None:
         """Reads only the clients whose lease may be about to end."""
-        now_s, entries = self.now_s(), {client.entry for client in self.clients() if not client.sessionless}
-        self._renewed = {entry: renewed for entry, renewed in self._renewed.items() if entry in entries}
+        now_s, entries = self.now_s(), [client.entry for client in self.clients() if not client.sessionless]
+        self._renewed = {entry: self._renewed[entry] for entry in entries if entry in self._renewed}
         self._due_s = {entry: self._due_s.get(entry, now_s) for entry in entries}
         self.look_s = now_s + _NEW_CLIENTS_S
         # The last renewal comes after `last_s` of silence at the latest.
         if not entries or (last_s := PATIENCE_S - self.lease_s() - 3 * _ROUNDING_S) <= _ROUNDING_S:
             return
         every_s, wanted = min(self.lease_s() - _MARGIN_S, last_s - 1), []
-        for entry in [entry for entry, due_s in self._due_s.items() if due_s <= now_s]:
+        due = [entry for entry, due_s in self._due_s.items() if due_s <= now_s]
+        self._notice_hidden_requests(due, now_s)
+        for entry in due:
             info = self.info(entry)
             if info is None or info.silent_s is None or info.status == "unconfirmed" or info.silent_s > last_s:
                 wait_s = every_s // 2

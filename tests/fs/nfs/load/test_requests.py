@@ -20,7 +20,7 @@ from fs.errors import FsError
 from fs.kernel import _libc, _netlink
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import GateMessages, VolumeSpec
-from fs.nfs.load import _requests
+from fs.nfs.load import _connections, _requests
 from fs.nfs.load._requests import Requests
 from fs.nfs.load.requests import Queues
 from fs.peers import NFS_PORT
@@ -149,9 +149,8 @@ def test_only_the_reply_to_a_renewal_is_withheld_and_the_next_reply_takes_it_alo
             server.sendall(other)
             assert not withheld() and client.recv(200) == other
         server.sendall(renewal_reply())
-        with contextlib.closing(NetlinkSocket(4)) as diag:
-            assert withheld() and requests._queues(diag, served.withholds).unsent == 0
-            assert requests._queues(diag, withholding=False).unsent == len(renewal_reply())
+        assert withheld() and requests._queues(served.withholds).unsent == 0
+        assert requests._queues(withholding=False).unsent == len(renewal_reply())
         server.sendall(b"the next reply")
         assert not withheld() and client.recv(200) == renewal_reply() + b"the next reply"
         server.sendall(renewal_reply())
@@ -182,19 +181,19 @@ def test_only_the_reply_to_a_renewal_is_withheld_and_the_next_reply_takes_it_alo
 
 
 def test_queues_tell_what_is_unread_and_what_never_left(family: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    with connection(family) as (client, server), contextlib.closing(NetlinkSocket(4)) as diag:
-        monkeypatch.setattr(_requests, "NFS_PORT", server.getsockname()[1])
+    with connection(family) as (client, server):
+        monkeypatch.setattr(_connections, "NFS_PORT", server.getsockname()[1])
         mine = Requests(None, SimpleNamespace(family=family))
-        assert mine._queues(diag) == Queues(unread=0, unsent=0)
+        assert mine._queues() == Queues(unread=0, unsent=0)
         client.sendall(b"x" * 100)
-        while not mine._queues(diag).unread:
+        while not mine._queues().unread:
             pass
-        assert mine._queues(diag) == Queues(unread=100, unsent=0)
+        assert mine._queues() == Queues(unread=100, unsent=0)
         server.setblocking(False)
         with contextlib.suppress(BlockingIOError):
             while True:
                 server.send(b"y" * 65536)
-        assert mine._queues(diag).unsent > 0
+        assert mine._queues().unsent > 0
 
 
 def test_no_thread_is_stopped_beside_one_that_hangs(monkeypatch):

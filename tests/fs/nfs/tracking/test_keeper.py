@@ -27,7 +27,7 @@ class Server:
     def __init__(self, holdings):
         self.holdings, self.time_s, self.allowed, self.fails = holdings, 100.0, True, False
         self.stamps = dict.fromkeys(holdings, self.time_s)
-        self.status = dict.fromkeys(holdings, "confirmed")
+        self.status, self.received = dict.fromkeys(holdings, "confirmed"), {}
         self.disk, self.writes, self.open, self.warnings = Recorded(done=dict.fromkeys(holdings, b"")), 0, set(), []
         self.keeper = Keeper(Registry(self, self.warnings.append), self, self.warnings.append, lambda: self.reachable)
         for name in holdings:
@@ -36,7 +36,7 @@ class Server:
     def request(self, name, address=None):
         """Returns whether the request got through."""
         domain = channel.domain(address or ADDRESSES[name]).encode()
-        self.stamps[name] = self.time_s
+        self.stamps[name] = self.received[address or ADDRESSES[name]] = self.time_s
         if domain not in self.open:
             self.keeper.tend([domain + b" 1 \\x00000000\n"])
         return domain in self.open
@@ -66,6 +66,9 @@ class Server:
     def renew(self, clients):
         for client in clients:
             self.stamps[client.name], self.status[client.name] = self.time_s, "confirmed"
+
+    def received_s(self):
+        return self.received
 
     def dormancy_allowed(self):
         return self.allowed

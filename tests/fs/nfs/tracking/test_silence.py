@@ -1,15 +1,18 @@
 """The recorder renews the NFS leases of silent clients, and still knows how long they have been silent."""
 
 import os
+import socket
 
 import pytest
 
 from fs.nfs import clients
+from fs.nfs.load import _connections
 from fs.nfs.tracking._kernel import KernelNfsd
 from fs.nfs.tracking.entries import ClientInfo, Holding
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.silence import Renewed, renewal_call
-from tests.fs.nfs.tracking.test_keeper import A, B, Server
+from tests.fs.nfs.load.test_requests import connection
+from tests.fs.nfs.tracking.test_keeper import ADDRESSES, OTHER, A, B, Server
 
 
 class Expiring(Server):
@@ -56,14 +59,41 @@ def test_a_renewal_does_not_stand_in_for_the_proof_that_no_lock_request_is_runni
     assert A not in server.disk.may_reclaim and server.status[A] == "confirmed"
 
 
-def test_a_dead_holder_leaves_the_record_two_minutes_after_its_lease_has_expired():
-    """A renewal hides a request that ends in the same second, so only the silence after the last one is proven."""
+def test_a_request_in_the_moment_of_a_renewal_counts():
     server = Expiring({A: Holding.LOCKS, B: Holding.NOTHING})
-    server.seconds_until_expiry(A)
-    server.wait(119, busy=[B])
+    server.wait(60, busy=[B])
+    while server.stamps[A] < server.time_s:
+        server.wait(0.1, busy=[B])
+    server.received[ADDRESSES[A]] = server.time_s
+    assert 80 <= server.seconds_until_expiry(A) <= 88
+
+
+def test_another_client_at_its_address_does_not_keep_the_locks_of_a_dead_one(monkeypatch):
+    monkeypatch.setitem(ADDRESSES, OTHER, ADDRESSES[A])
+    server = Expiring({A: Holding.LOCKS, B: Holding.NOTHING, OTHER: Holding.NOTHING})
+    server.received_s = lambda: {ADDRESSES[A]: server.stamps[A]}
+    assert server.seconds_until_expiry(A) <= 88
+
+
+@pytest.mark.parametrize(("is_connected", "recorded_s"), [(True, 125), (False, 190)])
+def test_a_dead_holder_leaves_the_record_after_two_minutes_of_proven_silence(is_connected, recorded_s):
+    server = Expiring({A: Holding.LOCKS, B: Holding.NOTHING})
+    if not is_connected:
+        del server.received[ADDRESSES[A]]
+    server.wait(recorded_s - server.seconds_until_expiry(A), busy=[B])
     assert A in server.disk.may_reclaim
     server.wait(10, busy=[B])
     assert A not in server.disk.may_reclaim
+
+
+def test_the_recorder_sees_when_a_client_last_sent_data(tmp_path, monkeypatch):
+    nfsd = KernelNfsd(str(tmp_path), "")
+    with connection(socket.AF_INET) as (client, server):
+        monkeypatch.setattr(_connections, "NFS_PORT", server.getsockname()[1])
+        before_s = nfsd.now_s()
+        client.sendall(b"x")
+        server.recv(1)
+        assert before_s - 0.02 <= nfsd.received_s()["127.0.0.1"] <= nfsd.now_s()
 
 
 def test_the_list_of_clients_shows_the_true_silence():
