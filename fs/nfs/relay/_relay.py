@@ -22,7 +22,7 @@ from fs.nfs.relay._connection import RESET_AT_CLOSE, RelayedConnection
 from fs.nfs.relay._echoes import OldSegments
 from fs.nfs.relay._files import ExportedFiles
 from fs.nfs.relay.calls import NameChange, Reclaim, ReclaimComplete, Removal, Request
-from fs.nfs.relay.hosts import HOSTS_MAX, RETURNING, RelayedHosts, Returning, key_of, program
+from fs.nfs.relay.hosts import HOSTS_MAX, RETURNING, RelayedHosts, Returning, key_of
 from fs.peers import NFS_PORT
 
 _UNPROTECTED = "so read-only files and repeated requests are unprotected"
@@ -60,8 +60,20 @@ class Relay:
             self._listener = listener.dup()
 
     def _steer(self, listener: socket.socket) -> None:
-        """The program returns the position of a listener. That of nfsd is the first."""
-        _libc.attach_filter(listener, program(self._ip_version, self._hosts, 1), _libc.SO_ATTACH_REUSEPORT_CBPF)
+        _libc.attach_filter(listener, self._hosts.steering(self._ip_version), _libc.SO_ATTACH_REUSEPORT_CBPF)
+
+    def _follow_hosts(self) -> None:
+        if self._is_open:
+            self._steer(self._listener)
+            if not self._hosts:
+                self._close()
+
+    def end_grace(self) -> None:
+        self.in_grace = False
+        if self._hosts.awaits_strangers:
+            with self._lock, suppress(OSError):  # A host that is relayed by mistake is reset after its first reply.
+                self._hosts.awaits_strangers = False
+                self._follow_hosts()
 
     def close(self) -> None:
         """Releases all hosts. Their connections end when they have no request running."""
@@ -93,10 +105,9 @@ class Relay:
         if not self._room.acquire(blocking=False):
             client.close()
             raise OSError(errno.EMFILE, "too many connections")
-        if self._segments:
-            with self._lock:
-                key = key_of(address)
-                self._hosts.connected(key, self._segments.heard_ms(key, self._hosts.heard_ms(key)))
+        with self._lock:
+            recorded_ms = self._hosts.heard_ms(key := key_of(address))
+            self._hosts.connected(key, self._segments.heard_ms(key, recorded_ms) if self._segments else recorded_ms)
         threading.Thread(target=self._relay, args=(client, address, port), daemon=True).start()
 
     def _give_up(self, error: Exception) -> None:
@@ -126,10 +137,8 @@ class Relay:
     def note_request(self, key: int, request: Request | None) -> None:
         reclaims, completes = isinstance(request, Reclaim), isinstance(request, ReclaimComplete)
         with self._lock:
-            if self._hosts.request(key, time.monotonic(), reclaims=reclaims, completes=completes) and self._is_open:
-                self._steer(self._listener)
-                if not self._hosts:
-                    self._close()
+            if self._hosts.request(key, time.monotonic(), reclaims=reclaims, completes=completes):
+                self._follow_hosts()
 
     def note_doubtful(self, sender: object, request: NameChange) -> None:
         with self._lock:
@@ -218,7 +227,7 @@ class RelayedVolume:
 
     def end_grace(self) -> None:
         if self._relay is not None:
-            self._relay.in_grace = False
+            self._relay.end_grace()
 
     def stop(self) -> None:
         """Must be called when nfsd has stopped."""

@@ -2,6 +2,9 @@
 
 The relay listens on nfsd's port with SO_REUSEPORT, and a program in the kernel chooses between the two listeners by the
 last 32 bits of the source address. Those bits are a host's *key*. Without the relay's listener, nfsd gets everything.
+
+hactld records addresses every few seconds, but the recorder knows each client before its first request. A client that
+mounted just before a crash is therefore a *stranger*, who may come from any host until the grace period ends.
 """
 
 from __future__ import annotations
@@ -54,15 +57,15 @@ def key_of(address: str) -> int:
     return int(ipaddress.ip_address(address)) & 0xFFFFFFFF
 
 
-def program(ip_version: int, keys: Iterable[int], result: int) -> list[tuple[int, int, int, int]]:
-    """Classic BPF that returns `result` for the packets of these hosts, and otherwise 0.
+def program(ip_version: int, keys: Iterable[int], result: int, otherwise: int = 0) -> list[tuple[int, int, int, int]]:
+    """Classic BPF that returns `result` for the packets of these hosts.
 
-    The relay's own connections have the same addresses, but arrive on the loopback interface."""
+    The relay's own connections have the same addresses, but arrive on the loopback interface, and get 0."""
     code = [(_LOAD, 0, 0, _INTERFACE), (_IF_EQUAL, 0, 1, _LOOPBACK), (_RETURN, 0, 0, 0)]
     code.append((_LOAD, 0, 0, _NETWORK + _KEY_AT[ip_version]))
     for key in keys:
         code += [(_IF_EQUAL, 0, 1, key), (_RETURN, 0, 0, result)]
-    return [*code, (_RETURN, 0, 0, 0)]
+    return [*code, (_RETURN, 0, 0, otherwise)]
 
 
 @dataclass(slots=True)
@@ -81,6 +84,8 @@ class RelayedHosts:
 
     def __init__(self, returning: Returning, awake: Collection[bytes]) -> None:
         self._hosts: dict[int, _Host] = {}
+        self._released: set[int] = set()
+        self.awaits_strangers = any(not (name in returning.clients or name.startswith(_SESSIONLESS)) for name in awake)
         by_address: dict[str, list[bytes]] = {}
         for name, client in sorted(returning.clients.items(), key=lambda item: -item[1].opens):
             if not name.startswith(_SESSIONLESS) and not ipaddress.ip_address(client.address).is_link_local:
@@ -99,11 +104,17 @@ class RelayedHosts:
     def __iter__(self) -> Iterator[int]:
         return iter(self._hosts)
 
-    def __len__(self) -> int:
-        return len(self._hosts)
+    def __bool__(self) -> bool:
+        return bool(self._hosts) or self.awaits_strangers
+
+    def steering(self, ip_version: int) -> list[tuple[int, int, int, int]]:
+        """Returns the program, whose result is the position of a listener. That of nfsd is the first."""
+        return program(ip_version, self._released, 0, 1) if self.awaits_strangers else program(ip_version, self, 1)
 
     def connected(self, key: int, heard_ms: int | None) -> None:
         """`heard_ms` is what `echoes.py` has found. It counts only at the first connection."""
+        if self.awaits_strangers and key not in self._released and len(self._hosts) < HOSTS_MAX:
+            self._hosts.setdefault(key, _Host(clients_left=1))
         if (host := self._hosts.get(key)) and not host.has_connected:
             host.has_connected, host.heard_ms = True, heard_ms
 
@@ -112,7 +123,7 @@ class RelayedHosts:
 
     @property
     def all_shown(self) -> bool:
-        return all(host.has_shown for host in self._hosts.values())
+        return not self.awaits_strangers and all(host.has_shown for host in self._hosts.values())
 
     def show(self, key: int) -> None:
         if host := self._hosts.get(key):
@@ -128,4 +139,6 @@ class RelayedHosts:
         if host.clients_left > 0 and now_s < host.until_s:
             return False
         del self._hosts[key]
+        self._released.add(key)
+        self.awaits_strangers &= len(self._released) <= HOSTS_MAX
         return True

@@ -238,13 +238,13 @@ class Scene:
     def _ip(self, *commands):
         subprocess.run(["ip", "-batch", "-"], input="\n".join(commands) + "\n", text=True, check=True)
 
-    def start(self, *hosts):
+    def start(self, *hosts, strangers=()):
         clock_ms = (time.time_ns() - time.monotonic_ns()) // 10**6
         known = returning(*hosts, version=self.version)._replace(clock_ms=clock_ms)
         (self.top / RETURNING).write_bytes(known.encode())
         while time.clock_gettime_ns(5) <= self.top.stat().st_ctime_ns:
             time.sleep(0.001)
-        self.relays.start(known.clients)
+        self.relays.start([*known.clients, *strangers])
 
     def connect(self, host, port=700):
         """Returns the client's end and nfsd's end."""
@@ -292,6 +292,20 @@ def a_host_is_relayed_until_it_has_reclaimed(scene):
         with pytest.raises(ConnectionResetError):
             end.recv(1)
     assert not scene.is_relayed(scene.connect(scene.a, 701)[1])
+
+
+def a_client_without_a_recorded_address_is_relayed_until_the_grace_period_ends(scene):
+    scene.start(strangers=[b"Linux NFSv4.2 new"])
+    client, _ = ends = scene.connect(scene.stranger)
+    assert exchange(ends, remove(b"missing"), BADSESSION) == calls.parse(remove(b"missing")).refusal
+    client.sendall(compound(2, RECLAIM_COMPLETE))
+    with pytest.raises(ConnectionResetError):
+        client.recv(1)
+    assert not scene.is_relayed(scene.connect(scene.stranger, 701)[1])
+    assert scene.is_relayed((late := scene.connect(scene.a))[1])
+    scene.relays.end_grace()
+    assert not scene.is_relayed(scene.connect(scene.b)[1])
+    assert exchange(late, remove(b"missing"), BADSESSION) == calls.parse(remove(b"missing")).refusal
 
 
 def a_running_request_is_answered_before_the_reset(scene):
@@ -418,6 +432,7 @@ def _play(story, top, version):
     ("story", "version"),
     [
         (a_host_is_relayed_until_it_has_reclaimed, 4),
+        (a_client_without_a_recorded_address_is_relayed_until_the_grace_period_ends, 4),
         (a_host_is_relayed_until_it_has_reclaimed, 6),
         (a_running_request_is_answered_before_the_reset, 4),
         (the_owner_has_the_permission_only_while_nfsd_executes_the_reclaim, 4),
