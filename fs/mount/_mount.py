@@ -209,10 +209,13 @@ class MountPoint:
                 raise NotPossible(self.spec.name, "ext4 can get quotas only while it is not mounted", stop)
 
     def follow_exports(self, spec: VolumeSpec) -> None:
-        """Prepares for other client rules, before they take effect. `sync` waits for the next mount."""
+        """Prepares for other client rules, before they take effect."""
         self.spec = spec
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
         if self.mounted() is Mounted.OURS:
+            if self._protection.mount_sync:
+                with Tolerated(errno.EBUSY):  # It is frozen, so the flusher must do until the next mount.
+                    self.write_through(True)
             self._start_flusher()
             self._make_directories()
 
