@@ -220,3 +220,9 @@ def test_a_heartbeat_succeeds_only_with_a_status_of_success_and_never_shows_its_
 def test_a_password_that_is_part_of_the_servers_name_is_not_given_away_by_a_mask():
     settings, error = replace(MAIL, smtp="mail.example.org", user="me", password="example"), "no mail.example.org"
     assert send.without_password(error, settings) == error
+
+
+def test_a_stored_login_is_not_sent_in_clear_text(monkeypatch):
+    monkeypatch.setattr(socket, "create_connection", lambda *_: pytest.fail("it has connected"))
+    with pytest.raises(ValueError, match="https://"):
+        send.request("http://me:s3cret@hook.invalid/", None)

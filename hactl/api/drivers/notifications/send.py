@@ -22,7 +22,7 @@ from email.utils import formatdate, make_msgid
 from urllib.parse import unquote, urlsplit
 
 from hactl import __version__
-from hactl.api.drivers.notifications.settings import IMPLICIT, STARTTLS, NotifySettings
+from hactl.api.drivers.notifications.settings import IMPLICIT, STARTTLS, NotifySettings, exposes_login
 from hactl.config.secrets import without_secrets
 from hactl.protocol.problems.notifications import MAIL, WEBHOOK
 
@@ -66,6 +66,8 @@ def send_mail(settings: NotifySettings, title: str, text: str) -> str:
 
 def request(url: str, body: bytes | None) -> None:
     """A redirection is a failure, because following it would drop the body or give it to another host."""
+    if exposes_login(url):
+        raise ValueError("http:// would send its login unencrypted; run `hactl notify set` with an https:// URL")
     parts = urlsplit(url)
     headers = {"User-Agent": f"hactl/{__version__}", **({"Content-Type": "application/json"} if body else {})}
     if parts.username is not None:

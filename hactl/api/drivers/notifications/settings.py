@@ -84,7 +84,7 @@ class NotifySettings(FromAnyRelease):
             ((self.smtp or self.sender) and not self.recipients, "name a recipient with --mail"),
             (bool(self.user) != bool(self.password), "a login needs --user, and --password-file with a password"),
             (login and (not self.smtp or self.tls == NO_TLS), "a login needs --smtp with TLS"),
-            (any(map(_exposes_login, (self.webhook, self.heartbeat))), "a URL with a login needs https://"),
+            (any(map(exposes_login, (self.webhook, self.heartbeat))), "a URL with a login needs https://"),
             (not (login.isascii() and login.isprintable()), "the user and the password must be one line of ASCII"),
             (len(self.encode()) > _BYTES_MAX, f"the settings are larger than {_BYTES_MAX >> 10} KiB"),
         ):
@@ -92,7 +92,7 @@ class NotifySettings(FromAnyRelease):
                 raise InvalidNotifySettings(text)
 
 
-def _exposes_login(url: str) -> bool:
+def exposes_login(url: str) -> bool:
     return is_plain_http(url) and re.match(r"[^/]*//[^/?#]*@", url) is not None
 
 
@@ -100,7 +100,7 @@ def _origin(channel: str, url: str) -> str:
     try:
         parts = urlsplit(url)
         if re.fullmatch(r"[!-~]+", url) and parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
-            remark = " (its login is sent UNENCRYPTED; set it again with https://)" if _exposes_login(url) else ""
+            remark = " (not used, because its login needs https://)" if exposes_login(url) else ""
             return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}/...{remark}"
     except ValueError:
         pass

@@ -33,6 +33,7 @@ _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 def _destination(programs: BackupPrograms, kind: str, volume: str) -> ResticRepository | VolumeSite | DirectorySite:
     if kind == RESTIC:
+        programs.settings.refuse_clear_password()
         name_this_boot()
         return ResticRepository(programs=programs, volume=volume, markers=BackupMarkers(SRV / volume, kind))
     settings = programs.settings

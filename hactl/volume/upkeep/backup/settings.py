@@ -97,18 +97,18 @@ class BackupSettings(FromAnyRelease):
             raise InvalidBackup("no password is given; use --password-file")
         elif self.forget and not re.match(r"--keep-|-[lHdwmyg]$|--group-by|--tag", self.forget[0]):
             raise InvalidBackup("the policy for old backups must have options of `restic forget`, such as --keep-daily")
-        elif self._sends_password_in_clear:
-            raise InvalidBackup("http:// would send the server's password unencrypted; use https://")
+        else:
+            self.refuse_clear_password()
         _ = self.classic_keep, self.sftp_host
 
-    @property
-    def _sends_password_in_clear(self) -> bool:
+    def refuse_clear_password(self) -> None:
         """The keys of S3 only sign the requests."""
-        repository, keystone = self.variables["RESTIC_REPOSITORY"], ("OS_AUTH_URL", "OS_STORAGE_URL", "ST_AUTH")
+        repository = self.variables.get("RESTIC_REPOSITORY", "")
+        urls = [repository] if has_password(repository) or self.variables.get("RESTIC_REST_PASSWORD") else []
         if repository.startswith("swift:"):
-            return any(secrets.is_plain_http(self.variables.get(name, "")) for name in keystone)
-        has_login = has_password(repository) or bool(self.variables.get("RESTIC_REST_PASSWORD"))
-        return has_login and secrets.is_plain_http(repository)
+            urls = [self.variables.get(name, "") for name in ("OS_AUTH_URL", "OS_STORAGE_URL", "ST_AUTH")]
+        if any(map(secrets.is_plain_http, urls)):
+            raise InvalidBackup("http:// would send the server's password unencrypted; use https://")
 
     def destination(self, kind: str) -> str:
         """Returns it without a password."""

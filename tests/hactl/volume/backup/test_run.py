@@ -15,6 +15,7 @@ from hactl.config.secrets import WITHHELD
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.backups import BackupRun
 from hactl.protocol.volumes import SnapshotReply, SnapshotRow
+from hactl.volume.upkeep.backup import __main__ as backup_run
 from hactl.volume.upkeep.backup import progress, source
 from hactl.volume.upkeep.backup.programs import BackupPrograms
 from hactl.volume.upkeep.backup.progress import BackupMarkers, RunRecord
@@ -37,6 +38,12 @@ def test_a_program_gets_the_secrets_of_the_settings_but_cannot_log_them_or_contr
     with pytest.raises(HaError, match=r"^sh failed with status 4: \(this message is not shown.*\) \\x1b\[2J$"):
         programs.run(["sh", "-c", r'printf "$RESTIC_PASSWORD\n$RESTIC_PASSWORD_FILE\033[2J"; exit 4'])
     assert capfd.readouterr().err == f"{WITHHELD}\n\\x1b[2J\n"
+
+
+def test_a_run_does_not_send_a_stored_password_in_clear_text():
+    settings = BackupSettings(variables={"RESTIC_REPOSITORY": "rest:http://me:s3cret@backup.invalid/v1"})
+    with pytest.raises(HaError, match="use https://"):
+        backup_run._destination(BackupPrograms.of(settings), "restic", "v1")
 
 
 def test_a_missing_program_is_named():
