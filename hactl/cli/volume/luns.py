@@ -104,8 +104,8 @@ def volume_replace_lun(
 ) -> None:
     """Replace a LUN of a volume while clients use it.
 
-    The data is copied from OLD to the empty disk NEW, and OLD is then emptied. The volume must have been created with
-    --stack. hactld finishes the replacement even if the command is interrupted.
+    The data is copied from OLD to the empty disk NEW, and OLD then loses its label and partitions, but is NOT erased.
+    The volume must have been created with --stack. hactld finishes the replacement even if the command is interrupted.
 
     If OLD is permanently gone, name it by its WWID. A volume with --stack md is suspended or down in that case. NEW
     takes the place of OLD, and the volume is served again while the data is copied.
@@ -125,7 +125,7 @@ def volume_replace_lun(
             steps = (*erasures, f"{volume.server} builds {new} as the replacement for {old}, and then releases {old}")
             Plan(volume=volume, steps=steps, stall=NO_STALL, backups=volume.ready).agree(planning=planning)
         else:
-            step = f"{new} joins the volume, the next primary moves the data there, and a second move empties {old}"
+            step = f"{new} joins the volume, the next primary moves the data there, and a second move releases {old}"
             agree_with_move(change, (step,), planning, erasures)
 
     if isinstance(new, NodeDisk):
@@ -138,7 +138,7 @@ def volume_replace_lun(
         replace_lost(volume, old, new, yes=yes, planning=planning, config=config)
     elif not change.carry_out(agree, planning=planning):
         unchanged(f"volume {name} already uses {new}, and does not use {old}")
-    click.echo(f"volume {name} now uses {new} in place of {old}")
+    click.echo(f"volume {name} now uses {new} in place of {old}, which is not erased")
     if volume.mirror:
         _warn_unless_mirrored(name)
 
@@ -173,7 +173,7 @@ def volume_test_luns(disks: tuple[str, ...], accepted: str, config: Path) -> Non
 def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> None:
     """Cancel an unfinished grow, replace-lun or add-leg.
 
-    The volume keeps its previous LUNs, and the new ones are emptied. This also works for an LVM or md volume that is
+    The volume keeps its previous LUNs, and releases the new ones. This also works for an LVM or md volume that is
     stopped, or that is suspended or down because the new LUN failed.
     """
     state, volume = look(name)
@@ -204,15 +204,15 @@ def _cancel_served(
         return set()
     steps = (
         f"{server} reverts this change: {what or 'it has not begun'}",
-        "the new LUNs are emptied; an LVM or md volume that uses them already moves once for that",
+        "the new LUNs are released, but not erased; an LVM or md volume that uses them already moves once for that",
     )
     Plan(volume=volume, steps=steps, stall=lambda: stall_of_move(name), backups=volume.ready).agree(planning=planning)
     if incomplete:
-        confirm(f"Remove the incomplete leg {some(incomplete)} from volume {name}, and empty it?", yes=yes)
+        confirm(f"Remove the incomplete leg {some(incomplete)} from volume {name}?", yes=yes)
     is_ordered = order_the_rest(name, volume.mirror)  # First, so that the change cannot begin again.
     done = decode(Cancelled, set_volume(server, CancelChange(volume=name), GROW_S))
     if done.cancelled is None:  # An older release ignores the request, and answers that it changed nothing.
         fail(f"{server} or this node runs an older release, which cannot cancel; nothing was changed", Exit.REFUSED)
     for wwid in done.abandoned:
-        click.echo(f"  {wwid} cannot be reached, and was not emptied", err=True)
+        click.echo(f"  {wwid} cannot be reached, and still has its label", err=True)
     return {*done.cancelled, *ordered}.difference(await_the_rest(volume, is_ordered))

@@ -67,7 +67,7 @@ def volume_add_leg(
 def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> None:
     """Convert a mirror into a volume on one LUN.
 
-    The leg DISK and the mirror witness are emptied. Clients keep working.
+    The leg DISK and the mirror witness lose their labels and partitions, but are NOT erased. Clients keep working.
     """
     state, volume = look(name)
     pending = call(GetChange(uuid=volume.uuid))
@@ -79,9 +79,9 @@ def volume_remove_leg(name: str, disk: str, planning: bool, config: Path) -> Non
         if leaves not in layout.wwids and len(layout.staying) > 1:
             fail(f"volume {name} is not a served mirror on {disk}; see `hactl volume show {name}`", Exit.REFUSED)
     change = WantedChange(state=state, volume=volume, leaves=leaves)
-    step = f"{disk} and the mirror witness are emptied, which leaves only ONE copy"
+    step = f"{disk} and the mirror witness are released, which leaves only ONE copy"
     change.carry_out(partial(agree_with_move, change, (step,), planning), planning=planning)
-    click.echo(f"volume {name} is on one LUN")
+    click.echo(f"volume {name} is on one LUN; {disk} is not erased")
 
 
 @click.command("set-mirror")

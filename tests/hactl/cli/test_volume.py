@@ -173,7 +173,7 @@ def test_a_change_is_planned_without_doing_it(daemon: dict[str, Any]) -> None:
         (("stop", "v1"), "until `hactl volume start v1`"),
         (("grow", "v1"), "no client waits"),
         (("grow", "v1", "/dev/sdx"), "extends the file system over them"),
-        (("replace-lun", "v1", "naa.1", "/dev/sdx"), "empties naa.1"),
+        (("replace-lun", "v1", "naa.1", "/dev/sdx"), "releases naa.1"),
         (("set", "v1", "--address", "192.0.2.60/24"), "address = 192.0.2.60/24,192.0.2.50/24"),
         (("set", "v1", "--lease-s", "10", "--threads", "32"), "label: threads = 32"),
         (("set", "v1", "--weight", "3"), "no client waits"),
