@@ -63,8 +63,8 @@ class Departure:
         await self._executor.finish_long_calls()
         await self._executor.on_service(lambda service: service.thaw())
         services_are_down = await self._executor.on_units(self._stop_units)
+        await self._record_clients()
         if await self._flush():
-            await self._record_clients()
             await self._recall_delegations()
             if not services_are_down:
                 await self.idle_wait.run(FINISH_S)
@@ -99,7 +99,7 @@ class Departure:
         await asyncio.gather(executor.tend_clients(), return_exceptions=True)
 
     async def _record_clients(self) -> None:
-        """The next primary relays only the clients on the record, and one may have mounted a moment ago."""
+        """The next primary wakes only the clients on the record, and one may have mounted a moment ago."""
         recording = asyncio.gather(self._executor.tend_clients(), return_exceptions=True)
         await asyncio.wait([recording], timeout=FLUSH_LOOK_S)
 
