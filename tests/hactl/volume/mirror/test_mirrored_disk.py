@@ -94,6 +94,7 @@ def test_snapshots_are_outdated_before_md_stops(disk, step, stop):
 def test_the_marks_are_kept_if_the_closing_labels_fail(caplog, answering, commits, why):
     label, device = replace(MIRROR, states=("complete", "complete", "witness")), Mock()
     handle = Mock(proposed=label, answering=label.wwids[:answering], refusing=frozenset(), lost=None, takers=set)
+    handle.ports.clock = float
     handle.commit.side_effect = NoMajority("no answer", device=label.volume)
     unused = dict.fromkeys(("disk", "abort", "hold_reads", "writes_ended"), Mock())
     MirrorKeeper(handle=handle, device=device, proposing=threading.Lock(), **unused).outdate_snapshots()
@@ -120,10 +121,10 @@ def test_only_the_pulse_of_an_idle_mirror_needs_no_look_at_its_copies(disk, is_i
 def test_a_member_that_is_still_writing_the_label_causes_no_polling():
     label = replace(MIRROR, states=("complete", "complete", "witness"))
     late, *others = label.wwids
-    handle = MirrorHandle(key=Mock(), ports=Mock(), proposed=label, answering=frozenset(label.wwids))
+    handle = MirrorHandle(key=Mock(), ports=Mock(clock=float), proposed=label, answering=frozenset(label.wwids))
     handle._results = dict.fromkeys(others, label)
     unused = dict.fromkeys(("disk", "proposing", "abort", "hold_reads", "writes_ended"), Mock())
-    keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, **unused)
+    keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, _has_committed=True, **unused)
     assert not keeper.is_calm and not keeper.awaits_a_label
     handle._writing.add(late)
     assert keeper.is_calm and keeper.awaits_a_label
