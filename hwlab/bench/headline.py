@@ -8,6 +8,7 @@ from hwlab.bench.local.outages import FAILOVER, LOCAL_MOVE, MOVE, PRIMARY_DIES, 
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import pacemaker, peer
 from hwlab.bench.pauses.cluster import BenchCluster
+from hwlab.bench.pauses.events import SETTLE_S
 from hwlab.image.package import ensure_commit
 
 RELEASED = replace(PREVIOUS, title="hactl 0.5.0", suffix=", 0.5.0", release=ensure_commit("59c6521f"))
@@ -15,6 +16,8 @@ BUILDS = (THIS, RELEASED)
 TUNED = "Pacemaker, fastest settings"
 STARTED_S = 6.0
 """By then, udev has handled the devices of a volume that has just started."""
+MOVES = 3
+"""A planned move is cheap to repeat, and its pause varies more than that of a failover."""
 VIRTUAL = ", timing `virtual`"
 VIRTUAL_TIMING = ("overdue_ms=5000", "lease_ms=5900", "daemon_hang_ms=6000")
 STORAGE = {"local disks": (PRIMARY_DIES, LOCAL_MOVE), "a shared LUN": (FAILOVER, MOVE)}
@@ -43,7 +46,8 @@ def measure_pauses(cluster: BenchCluster, build: MirrorBuild, suffix: str) -> No
     for name, (failover, move) in zip((build.mirror, SHARED), STORAGE.values(), strict=True):
         cluster.serve_only([name])
         with cluster.loaded([name]) as feed:
-            cluster.move(move + suffix, name, feed, settle_s=STARTED_S)
+            for settle_s in (STARTED_S, *[SETTLE_S] * (MOVES - 1)):
+                cluster.move(move + suffix, name, feed, settle_s=settle_s)
         cluster.fail_over(failover + suffix, [name])
     cluster.settled()
 
