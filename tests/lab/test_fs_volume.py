@@ -69,7 +69,7 @@ class Driver:
     """VolumeService on a node, by its lines of JSON. Steps print their times."""
 
     def __init__(self, node: Host, **spec: Any) -> None:
-        self.node, self.name = node, spec["name"]
+        self.node, self.name, self.clients = node, spec["name"], spec["clients"]
         argv = [*ENV, "/root/volume_driver.py", json.dumps(spec), RECORDS[self.name]]
         self._process = node.command.start(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
@@ -425,6 +425,8 @@ def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, f
     assert "sync" not in again.node.sh(options).strip().split(",")
     lab.hosts["c1"].sh("cd /mnt/v1 && head -c 65536 /dev/urandom > f && fallocate -p -o 1000 -l 20000 f")
     wait_until_flushed(again, "/srv/v1/export/f")
+    again.do("change_exports", **{"with": {"clients": again.clients, "exports": []}})
+    assert "sync" in again.node.sh(options).strip().split(",")
     again.give()
     again.do("mount")
     assert {"sync", "max_batch_time=0"} <= set(again.node.sh(options).strip().split(","))

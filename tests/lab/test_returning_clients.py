@@ -162,6 +162,26 @@ def test_a_repeated_removal_spares_a_newer_file(lab, programs, cut_s):
 
 
 @pytest.mark.long
+def test_a_client_whose_address_is_not_recorded_yet_keeps_its_read_only_file(lab):
+    """It mounts under a new name while hactld is stopped, as if the crash followed at once."""
+    serve(lab, print)
+    primary, successor, client, third = server(lab), backup(lab), lab.hosts["c2"], lab.hosts["n3"]
+    primary.sh(f"chmod 1777 {EXPORT}")
+    third.sh("hactl maintenance on")
+    inject("hang-controller", primary)
+    client.sh("umount /mnt/v1 && printf again >/sys/fs/nfs/net/nfs_client/identifier")
+    client.sh("mount -t nfs4 -o vers=4.2,hard 10.77.1.50:/ /mnt/v1")
+    writer = Program(client)
+    writer.do("file = os.open('early', os.O_WRONLY | os.O_CREAT, 0o444); os.write(file, b'a'); os.fsync(file)")
+    primary.power.off()
+    wait_until(lambda: third.sh("hactl maintenance off >&2 && echo done", check=False), "a leader", 60)
+    crash(lab, primary, successor)
+    writer.do("os.write(file, b'b'); os.fsync(file)")
+    end_process(writer.process)
+    assert successor.sh(f"cat {EXPORT}/early") == "ab"
+
+
+@pytest.mark.long
 def test_a_repeated_exclusive_open_succeeds_only_for_the_client_that_has_created_the_file(lab, programs):
     creator, rival = programs
     primary, successor = server(lab), backup(lab)
