@@ -8,7 +8,7 @@ only in the memory of the server that ends.) So a planned move waits for clients
 2. nfsd reads what was received before: no connection has unread data.
 3. nfsd is reduced to one thread; the kernel returns from that when the others have replied.
 4. The last thread replies to a NULL call of ours, which it can do only after it has finished everything else.
-5. No connection has bytes that were never sent, or that TCP sends again because they were not acknowledged. (The
+5. No connection has bytes that were never sent, or unacknowledged ones while TCP recovers from a loss. (The
    acknowledgement of other bytes may have come with data, and was dropped with it.) A withheld reply to a lease
    renewal does not count (`renewals.py`).
 
@@ -59,7 +59,8 @@ class ClientConnection:
     retransmits: bool = False
     """TCP has sent a reply again, and it is still not acknowledged."""
     overdue: bool = False
-    """A reply is not acknowledged, and nothing has arrived for longer than a delayed acknowledgement takes."""
+    """A reply is not acknowledged, and TCP recovers from a loss, or nothing has arrived for longer than a delayed
+    acknowledgement takes."""
 
 
 def stalled(connections: Iterable[ClientConnection]) -> dict[str, float]:
@@ -96,6 +97,8 @@ _PEER_AT = _HEADER_BYTES + 24
 _QUEUES_AT = _HEADER_BYTES + 56
 _TCP_INFO = _AF_INET = 2
 _IN_FLIGHT_AT, _SILENT_AT, _LAST_ACK_AT = 24, 52, 56  # tcpi_unacked, tcpi_last_data_recv, tcpi_last_ack_recv
+_STATES_AT = 0  # tcpi_state, tcpi_ca_state, tcpi_retransmits, tcpi_probes
+_AFTER_LOSS = (1, 3, 4)  # TCP_CA_Disorder, TCP_CA_Recovery, TCP_CA_Loss
 _UNSENT_AT = 144  # tcpi_notsent_bytes
 _DELAYED_ACK_MS = 50
 
@@ -109,20 +112,28 @@ def queues(messages: Iterable[bytes], *, withholding: bool) -> Queues:
         unread += received
         never_sent = _tcp_info(message, _UNSENT_AT)
         if not (withholding and never_sent == unacknowledged == RENEWAL_REPLY_BYTES):
-            unsent += unacknowledged if message[_RETRANSMITS_AT] else never_sent
+            unsent += unacknowledged if _has_lost_segments(message) else never_sent
     return Queues(unread=unread, unsent=unsent)
 
 
 def connection(message: bytes) -> ClientConnection:
     """From one message of the same dump."""
     address_bytes = 4 if message[_HEADER_BYTES] == _AF_INET else 16
+    is_late = _has_lost_segments(message) or _tcp_info(message, _LAST_ACK_AT) >= _DELAYED_ACK_MS
     return ClientConnection(
         host=str(ipaddress.ip_address(message[_PEER_AT : _PEER_AT + address_bytes])),
         silent_s=_tcp_info(message, _SILENT_AT) / 1000,
         withheld=_tcp_info(message, _UNSENT_AT) == RENEWAL_REPLY_BYTES,
         retransmits=bool(message[_RETRANSMITS_AT]),
-        overdue=_tcp_info(message, _IN_FLIGHT_AT) > 0 and _tcp_info(message, _LAST_ACK_AT) >= _DELAYED_ACK_MS,
+        overdue=_tcp_info(message, _IN_FLIGHT_AT) > 0 and is_late,
     )
+
+
+def _has_lost_segments(message: bytes) -> bool:
+    """The first acknowledgement after an outage resets the count of retransmissions, although later segments are still
+    missing (`tcp_ack` in net/ipv4/tcp_input.c). The congestion state lasts until all of them have arrived."""
+    _, congestion_state, retransmits, _ = struct.pack("=I", _tcp_info(message, _STATES_AT))
+    return bool(retransmits) or congestion_state in _AFTER_LOSS
 
 
 def _tcp_info(message: bytes, field_at: int) -> int:

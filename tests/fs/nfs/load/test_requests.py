@@ -22,7 +22,7 @@ from fs.kernel._netlink import NetlinkSocket
 from fs.model import GateMessages, VolumeSpec
 from fs.nfs.load import _connections, _requests
 from fs.nfs.load._requests import Requests
-from fs.nfs.load.requests import Queues
+from fs.nfs.load.requests import Queues, unreached
 from fs.peers import NFS_PORT
 
 SO_ATTACH_FILTER = 26
@@ -194,6 +194,37 @@ def test_queues_tell_what_is_unread_and_what_never_left(family: int, monkeypatch
             while True:
                 server.send(b"y" * 65536)
         assert mine._queues().unsent > 0
+
+
+def test_a_move_waits_until_the_last_lost_reply_has_arrived(monkeypatch):
+    """Each reply needs a segment of its own, and the client's filter admits those below a size."""
+
+    def admit_below(size):
+        _libc.attach_filter(client, [(0x80, 0, 0, 0), (0x35, 0, 1, size), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFF)])
+
+    mine = Requests(None, SimpleNamespace(family=socket.AF_INET))
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
+        monkeypatch.setattr(_connections, "NFS_PORT", listener.getsockname()[1])
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1000)
+        client.settimeout(30)
+        client.connect(listener.getsockname())
+        with listener.accept()[0] as server:
+            server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            admit_below(0)
+            server.sendall(bytes(600))
+            server.sendall(bytes(900))
+            while not mine.connections()[0].retransmits:
+                pass
+            admit_below(800)
+            assert len(client.recv(2000)) == 600
+            while (unsent := mine._queues().unsent) > 900:
+                pass
+            assert unsent == 900 and unreached(mine.connections(), {"127.0.0.1"})
+            admit_below(2000)
+            assert len(client.recv(2000)) == 900
+            while unreached(mine.connections(), {"127.0.0.1"}):
+                pass
+            assert mine._queues().unsent == 0
 
 
 def test_no_thread_is_stopped_beside_one_that_hangs(monkeypatch):
