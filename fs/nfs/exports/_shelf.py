@@ -7,6 +7,7 @@ import os
 import stat
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
+from functools import cache
 from pathlib import Path
 from posixpath import basename, dirname
 from typing import NamedTuple
@@ -48,6 +49,8 @@ class Shelf:
                     _mount_empty(place)
             self._descriptor = os.open(name, _DIRECTORY, dir_fd=parent)
         _libc.mount("none", by_descriptor(self._descriptor), "none", _libc.MS_PRIVATE)
+        self._live_identity = cache(_identity_at)
+        """A nested export is a mount in the tree, so its directory stays the same for as long as this shelf does."""
         self.entries: set[str] = set() if is_new else set(os.listdir(self._descriptor))
         self.attached = {name for name in self.entries if self._is_mount(name)}
         """The entries that have a view. The others are empty, and keep the inode numbers that clients have cached."""
@@ -78,20 +81,33 @@ class Shelf:
 
         An earlier directory in the place of a nested export is hidden, because its rules are no longer known."""
         view = Path(by_descriptor(self._descriptor), name)
-        for part in nested:
-            with ExitStack() as opened:
+        with ExitStack() as opened:
+
+            @cache
+            def parent(directory: str) -> int:
+                return opened.enter_context(open_below(view, directory, crossing=True))
+
+            for part in nested:
+                directory, _, last = part.place.rpartition("/")
                 try:
-                    place = opened.enter_context(open_below(view, part.place, crossing=True))
+                    place = os.open(last, _DIRECTORY, dir_fd=parent(directory))
                 except OSError as error:
                     if error.errno not in _ABSENT:
                         raise
                     continue
-                if (old := _open_same(root, part, opened)) is None:
-                    _mount_empty(place)
-                elif os.path.sameopenfile(old, place):
-                    bind_in_place(place)
-                else:
-                    bind(old, place, f"{view}{part.place}")
+                with _libc.Descriptor(place):
+                    self._mount_nested(place, f"{view}{part.place}", root, part)
+
+    def _mount_nested(self, place: int, path: str, root: Path, part: Part) -> None:
+        """Usually the place is the export's own directory. A client may wait for thousands of these mounts."""
+        if part.live and _libc.file_identity(place) == self._live_identity(part.live):
+            bind_in_place(place)
+            return
+        with ExitStack() as opened:
+            if (old := _open_same(root, part, opened)) is None:
+                _mount_empty(place)
+            else:
+                bind(old, place, path)
 
     def detach(self, name: str) -> None:
         """Files that clients have open stay usable."""
@@ -115,8 +131,13 @@ def _open_same(root: Path, part: Part, opened: ExitStack) -> int | None:
     with Tolerated(*_ABSENT):
         if part.live is not None:
             old = opened.enter_context(open_below(root, part.directory))
-            with _libc.Descriptor(os.open(part.live, _DIRECTORY)) as live:
-                return old if _libc.file_identity(old) == _libc.file_identity(live) else None
+            return old if _libc.file_identity(old) == _identity_at(part.live) else None
+    return None
+
+
+def _identity_at(directory: str) -> tuple[int, bytes] | None:
+    with Tolerated(*_ABSENT), _libc.Descriptor(os.open(directory, _DIRECTORY)) as opened:
+        return _libc.file_identity(opened)
     return None
 
 

@@ -74,6 +74,7 @@ class SnapshotViews:
         self._paths: dict[str, str] = {}
         """The local path of each node."""
         self._nodes: dict[str, list[str]] = {}
+        self._parts: dict[str, list[Part]] = {}
         self._shelf_paths: dict[str, str] = {}
         self._shelves: dict[str, Shelf] = {}
         self._postponed: dict[str, list[str]] = {}
@@ -196,7 +197,7 @@ class SnapshotViews:
 
     def _close_shelves(self) -> None:
         shelves, self._shelves, self._known, self._postponed = self._shelves, {}, {}, {}
-        self._complete = {}
+        self._complete, self._parts = {}, {}
         for shelf in shelves.values():
             shelf.close()
 
@@ -292,6 +293,11 @@ class SnapshotViews:
     def _part(self, owner: str, node: str) -> Part:
         return Part(moved(node, owner, "/"), self._table.directory_of(node) or "/", self._paths.get(node))
 
+    def _nested_parts(self, owner: str) -> list[Part]:
+        if owner not in self._parts:
+            self._parts[owner] = [self._part(owner, node) for node in self._nodes[owner][1:]]
+        return self._parts[owner]
+
     def _enter(self, owner: str, name: str) -> None:
         """Gives the shelf a complete view of a snapshot, if it is to have one."""
         shelf, nested, key = self._shelves[owner], self._nodes[owner][1:], (owner, name)
@@ -305,7 +311,7 @@ class SnapshotViews:
                 with self._snapshots.opened(name) as root:
                     if root is None:
                         raise OSError(errno.EIO, f"snapshot {name} is no longer mounted")
-                    shelf.nest(name, root / self._export.name, [self._part(owner, node) for node in nested])
+                    shelf.nest(name, root / self._export.name, self._nested_parts(owner))
             except OSError:
                 self._unmount([key])
                 raise
