@@ -66,7 +66,7 @@ class NfsServer:
         self.governor = Governor(self.nfsd, files.io_done)
         table, tree = table_of(spec.clients, spec.exports), ExportTree(name, files, run, spec.handle_generation)
         self.names = Resolver(name, background)
-        self.views = SnapshotViews(name, files.export, run, snapshots, background) if snapshots else None
+        self.views = SnapshotViews(name, files.export, run, snapshots, background, spec.nfs3) if snapshots else None
         self.exports = _exportd.ExportResponder(name, background, table, tree, self.names, self.views)
         room = split_room(spec.room).clients
         export, mount = str(files.export), f"{spec.fstype}:{files.path}"

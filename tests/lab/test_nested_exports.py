@@ -224,6 +224,8 @@ class Crowd:
     """v1 has 64 snapshots, and its primary also serves v2."""
 
     def __init__(self, lab):
+        hactl(lab.hosts["n3"], "volume set v1 --nfs-versions 4.1,4.2")
+        settle(lab)
         self.lab, self.client, self.primary = lab, lab.hosts["c1"], server(lab)
         self.primary.sh("cd /srv/v1/export; echo text >file; for n in $(seq 99); do mkdir -p many/$n; done")
         self.primary.sh('PYTHONPATH=/usr/lib/hactl python3 -c "$1"', TAKE_SNAPSHOTS, timeout_s=300)
@@ -260,17 +262,27 @@ def test_listing_64_snapshots_of_100_exports_takes_at_most_three_times_as_long_a
     assert "does not finish" not in crowd.primary.sh("journalctl -u hactld")
 
 
-def test_a_client_that_asks_about_every_snapshot_causes_a_limited_number_of_mounts(crowd):
+def test_a_repeated_listing_does_too_and_a_client_that_enters_all_snapshots_causes_a_limited_number_of_mounts(crowd):
     """A client that has forgotten the attributes of the views asks for them by their file handles."""
-    client = crowd.client
-    crowd.listing_s(100)
-    with mounted(client, "/", "4.2,actimeo=20") as top:
-        client.sh(f"ls -l {top}/.snapshots; sleep 21", timeout_s=200)
-        writer = WritingClient(client, "/mnt/v2/records")
-        print(
-            "seconds of the second listing:",
-            client.sh('python3 -c "$1" "$2"', LIST, f"{top}/.snapshots", timeout_s=300),
-        )
-        assert writer.end()["acknowledged"] and 64 < crowd.mounts() < 1000
-        oldest = client.sh(f"ls {top}/.snapshots").split()[1]
-        assert "not permitted" in client.sh(f"! ls {top}/.snapshots/{oldest}/many/7 2>&1")
+    client, took_s = crowd.client, {}
+    for count in (100, 1):
+        crowd.listing_s(count)
+        with mounted(client, "/", "4.2,actimeo=5") as top:
+            again = f'ls -l {top}/.snapshots >/dev/null; sleep 6; python3 -c "$1" {top}/.snapshots'
+            took_s[count] = float(client.sh(again, LIST, timeout_s=300))
+            assert crowd.mounts() == 64
+            if count == 100:
+                enter_all(crowd, top)
+    print("seconds of a repeated listing, by the number of exports:", took_s)
+    assert took_s[100] <= 3 * took_s[1]
+
+
+def enter_all(crowd, top):
+    """A file that is open in a snapshot stays readable although its view is unmounted meanwhile."""
+    client, writer = crowd.client, WritingClient(crowd.client, "/mnt/v2/records")
+    _, oldest, *others = client.sh(f"ls {top}/.snapshots").split()
+    read = "dd bs=4k count=1 status=none <&3"
+    listed = client.sh(f"cd {top}/.snapshots; exec 3<{oldest}/file; ls {' '.join(others)}; {read}", timeout_s=300)
+    assert listed.split().count("file") == listed.split().count("many") == len(others) and listed.endswith("text")
+    assert writer.end()["acknowledged"] and 64 < crowd.mounts() < 1000
+    assert "not permitted" in client.sh(f"! ls {top}/.snapshots/{oldest}/many/7 2>&1")

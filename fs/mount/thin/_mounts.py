@@ -67,6 +67,17 @@ class MountedSnapshots(Snapshots):
                 self._pool.watch_reads()  # A client is about to read it, which protects it.
             yield None if name in self._unmountable else self._home / name
 
+    def may_be_entered(self, name: str) -> bool:
+        """Returns whether a client may have a file handle from within the snapshot. Any thread."""
+        pool = self._pool
+        return pool.notes.may_be_entered(pool.catalog.devices.get(name, 0))
+
+    def note_entered(self, name: str) -> None:
+        """Stores that for the next primary. Any thread."""
+        if not self.may_be_entered(name):
+            pool = self._pool
+            pool.note(lambda notes: notes.entering(pool.catalog.devices.get(name, 0)))
+
     def copy_missing(self, top: Path, directories: Iterable[str]) -> None:
         """Takes their owners and permissions from the contents that the last restore has replaced."""
         pool = ACTIVE.get(self._stack.device)

@@ -210,6 +210,7 @@ class ThinPool:
         try:
             with self._lock:
                 self._making = new = self._change(Catalog.with_new_device).last_device
+                self.note(lambda notes: replace(notes, entered_known_from=notes.entered_known_from or new))
             with self.devices.frozen():
                 self.devices.send(f"create_snap {new} {self.catalog.live}")
             snapshot = ThinSnapshot(self.catalog.new_name(unix_s), new, scheduled)

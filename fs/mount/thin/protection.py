@@ -56,6 +56,10 @@ class Notes:
     checked_unix_s: int = 0
     damaged: bool = False
     """The last check of the metadata has failed."""
+    entered: tuple[int, ...] = ()
+    """Clients may have file handles from within these snapshots."""
+    entered_known_from: int = 0
+    """That is known only for this device and later ones, or for none if it is 0. 0.5.0 drops both when it mounts."""
 
     def encode(self) -> bytes:
         return json.dumps({**asdict(self), "changes": self.changes.stored()}, separators=(",", ":")).encode()
@@ -79,6 +83,8 @@ class Notes:
                 ballast_blocks=int(found["ballast_blocks"]),
                 checked_unix_s=int(found["checked_unix_s"]),
                 damaged=bool(found["damaged"]),
+                entered=tuple(map(int, found.get("entered", ()))),
+                entered_known_from=int(found.get("entered_known_from", 0)),
             )
         except (TypeError, LookupError, AttributeError, OverflowError, RecursionError) as error:
             raise ValueError(f"the notes are malformed: {error!r}") from error
@@ -92,7 +98,14 @@ class Notes:
             holds={device: tags for device, tags in self.holds.items() if device in kept and tags},
             read_unix_s={device: unix_s for device, unix_s in self.read_unix_s.items() if device in kept},
             discarded=tuple(device for device in self.discarded if device in kept),
+            entered=tuple(device for device in self.entered if device in kept),
         )
+
+    def may_be_entered(self, device: int) -> bool:
+        return device in self.entered or not 0 < self.entered_known_from <= device
+
+    def entering(self, device: int) -> Notes:
+        return self if self.may_be_entered(device) else replace(self, entered=(*self.entered, device))
 
     def holding(self, device: int, tag: str, *, held: bool) -> Notes:
         tags = set(self.holds.get(device, ())) - {tag} | ({tag} if held else set())

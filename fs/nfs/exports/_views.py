@@ -7,7 +7,8 @@ does not know, and the request waits until this module has answered (`tracking/_
 - The handle of a shelf needs all of its views, but not the exports that are nested in them. The views are mounted one
   at a time, so that other requests come in between. Clients get only the attributes of such an *incomplete* view.
 - The handle of a view needs only that view, with its nested exports. A client that was reading one therefore continues
-  right after a failover.
+  right after a failover. But `ls -l` also uses the handle of each view. If no client has ever entered the snapshot,
+  the handle can only be that of the view's root, so the view stays incomplete until nfsd asks about a name in it.
 
 All answers are withdrawn regularly. A view for which no client has asked again by the next time is unmounted.
 """
@@ -52,16 +53,18 @@ _SHELVES_AT_ONCE = 30
 class SnapshotSource(Protocol):
     def names(self) -> tuple[str, ...]: ...
     def opened(self, name: str) -> AbstractContextManager[Path | None]: ...
+    def may_be_entered(self, name: str) -> bool: ...
+    def note_entered(self, name: str) -> None: ...
 
 
 class SnapshotViews:
     """The worker thread calls the methods, unless they say otherwise. A queue of its own mounts the views."""
 
     def __init__(
-        self, volume: str, export: Path, run: Path, snapshots: SnapshotSource, background: BackgroundThread
+        self, volume: str, export: Path, run: Path, snapshots: SnapshotSource, background: BackgroundThread, nfs3: bool
     ) -> None:
-        """`export` is the volume's directory for clients."""
-        self._volume, self._export = volume, export
+        """`export` is the volume's directory for clients. Those of NFSv3 can use no handle of an incomplete view."""
+        self._volume, self._export, self._nfs3 = volume, export, nfs3
         self._snapshots, self._background, self._answers = snapshots, background, ViewPaths(str(run))
         self._queue, self._lock = CallQueue(), threading.Lock()
         self._pipe: int | None = None
@@ -170,10 +173,10 @@ class SnapshotViews:
     def complete_for(self, view: SnapshotView) -> Future[None] | None:
         """Completes a view if nfsd asks about a name in it because it was incomplete, and returns None otherwise.
 
-        That happens if one NFSv4 request goes from the shelf into the view. May be called by any thread."""
+        That happens when an NFSv4 request goes into the view. May be called by any thread."""
         if view.node == view.owner or (view.node in self._nodes.get(view.owner, ()) and self._is_complete(view)):
             return None
-        return self._queue.submit(self._answer, view._replace(node=view.owner).identity.hex())
+        return self._queue.submit(self._answer, view._replace(node=view.owner).identity.hex(), enters=True)
 
     def refresh(self) -> Future[None]:
         """Follows the list of snapshots. It must be called regularly, by any thread."""
@@ -237,25 +240,25 @@ class SnapshotViews:
             if self._serving:
                 work()
 
-    def _answer(self, identity: str) -> None:
+    def _answer(self, identity: str, *, enters: bool = False) -> None:
         """After an error the request keeps waiting, and the recorder asks again."""
         self._is_answering = True
         try:
             if not self._has_views:
                 self.announce()
-            self._run(partial(self._advance, identity))
+            self._run(partial(self._advance, identity, enters=enters))
         except (OSError, FsError) as error:
             _log.warning("volume=%s cannot show a snapshot to a client: %s", self._volume, error)
         finally:
             self._is_answering = False
 
-    def _advance(self, identity: str) -> None:
+    def _advance(self, identity: str, *, enters: bool) -> None:
         names, path = self._snapshots.names(), None
         if view := self._find(identity, names):
             self._mount_postponed(views.mount_around(self._table, dirname(self._shelf_paths[view.owner])))
         if view and (shelf := self._shelves.get(view.owner)):
             if view.snapshot:
-                self._enter(view.owner, view.snapshot)
+                (self._enter if enters or self._may_lead_inside(view) else self._examine)(view.owner, view.snapshot)
                 place = moved(view.node, view.owner, join(shelf.path, view.snapshot))
                 path = place if view.snapshot in shelf.attached and os.path.isdir(place) else None
             elif lacking := set(names) - self._examined[view.owner]:
@@ -268,6 +271,11 @@ class SnapshotViews:
         if path is None:
             self._refused.add(identity)
         self._answers.answer(identity, path)
+
+    def _may_lead_inside(self, view: SnapshotView) -> bool:
+        """Returns whether a handle of the view may be used for more than the attributes of its root."""
+        is_root_only = view.node == view.owner and not self._is_complete(view) and not self._nfs3
+        return not is_root_only or self._snapshots.may_be_entered(view.snapshot)
 
     def _find(self, identity: str, names: tuple[str, ...]) -> SnapshotView | None:
         for name in ("", *reversed(names)):
@@ -301,6 +309,7 @@ class SnapshotViews:
     def _enter(self, owner: str, name: str) -> None:
         """Gives the shelf a complete view of a snapshot, if it is to have one."""
         shelf, nested, key = self._shelves[owner], self._nodes[owner][1:], (owner, name)
+        self._snapshots.note_entered(name)
         if nested and key not in self._complete:
             self._make_room(len(nested))
         self._examine(owner, name)

@@ -4,6 +4,7 @@ import itertools
 import os
 import random
 import re
+from dataclasses import replace
 
 import pytest
 
@@ -241,5 +242,6 @@ def test_a_full_log_of_changes_fits_into_the_notes_beside_the_holds():
     log = ChangeLog(entries=entries, sizes=entries[:8], refusals=(NEW_YEAR,) * 23)
     devices = range(100000, 100128)
     notes = Notes(changes=log, holds=dict.fromkeys(devices, ("admin",)), read_unix_s=dict.fromkeys(devices, NEW_YEAR))
+    notes = replace(notes, entered=tuple(devices), entered_known_from=1)
     assert Notes.decode(notes.encode()) == notes and len(notes.encode()) < NOTES_BYTES // 2 - 1024
     assert ADAPTIVE == label.ADAPTIVE

@@ -59,8 +59,8 @@ class Server:
         self.kernel, self._end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         os.dup2(self._end.fileno(), self.recorder.channels[0])
         monkeypatch.setattr(_kernel, "os", type("os", (), {**vars(os), "read": staticmethod(self._read)}))
-        self.views = SnapshotViews("v1", run / "export", run, self, self.background)
-        self.expired = []
+        self.views = SnapshotViews("v1", run / "export", run, self, self.background, nfs3=False)
+        self.expired, self.entered = [], set(NAMES)
         self.open([f"/e{number} *" for number in range(300)])
 
     def open(self, lines, *, running=False):
@@ -80,6 +80,12 @@ class Server:
 
     def names(self):
         return self.listed
+
+    def may_be_entered(self, name):
+        return name in self.entered
+
+    def note_entered(self, name):
+        self.entered.add(name)
 
     @contextmanager
     def opened(self, name):
@@ -232,6 +238,21 @@ def test_a_listing_mounts_no_nested_export_and_the_handle_of_a_view_mounts_only_
     assert nested(server) == {NAMES[0]: 100} and served.is_complete(view) and server.expired == [view]
     server.open(NESTING, running=True)
     assert not server.mounted() and not served.is_complete(view)
+
+
+def test_the_handle_of_a_view_that_no_client_has_entered_mounts_no_nested_export(server):
+    server.open(NESTING)
+    server.views.serve()
+    server.entered.clear()
+    server.ask("/top", NAMES[0])
+    assert server.reply() == f"/top/.snapshots/{NAMES[0]}" and not nested(server) and not server.entered
+    server.views.complete_for(SnapshotView("/top", NAMES[0], "/top/file")).result()
+    assert nested(server) == {NAMES[0]: 100} and server.entered == {NAMES[0]}
+    server.ask("/top/7", NAMES[1])
+    assert server.reply() and NAMES[1] in server.entered, "that export can get nested ones later"
+    server.views._nfs3 = True
+    server.ask("/top", NAMES[2])
+    assert server.reply() and NAMES[2] in nested(server)
 
 
 def test_a_client_that_enters_every_snapshot_causes_a_limited_number_of_mounts(server):
