@@ -2,6 +2,7 @@
 
 import errno
 import itertools
+import json
 import random
 import time
 from collections import Counter
@@ -274,3 +275,19 @@ def test_a_lost_marker_is_restored_from_the_notes_and_otherwise_nothing_gets_the
     disk.head = bytes(4096)
     disk.take()
     assert disk.head == HEAD
+
+
+def test_the_next_primary_knows_which_snapshots_were_entered_unless_an_older_release_has_served(monkeypatch):
+    def entered():
+        pool, _ = disk.take()
+        return [pool.notes.may_be_entered(device) for device in pool.catalog.devices.values()]
+
+    disk = Disk(monkeypatch, random.Random(0))
+    pool, _ = disk.take()
+    first, _ = (pool.catalog.devices[name] for name in [pool.make(2**32 + n, scheduled=False) for n in range(2)])
+    pool.note(lambda notes: notes.entering(first))
+    assert entered() == [True, False]
+    known = {name: value for name, value in json.loads(disk.notes.content).items() if "entered" not in name}
+    disk.notes.content = json.dumps(known).encode()
+    disk.take()[0].make(2**32 + 2, scheduled=False)
+    assert entered() == [True, True, False]
