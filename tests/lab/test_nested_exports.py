@@ -2,6 +2,7 @@
 
 import json
 import statistics
+import time
 from contextlib import contextmanager
 from posixpath import join, relpath
 
@@ -282,7 +283,9 @@ def enter_all(crowd, top):
     client, writer = crowd.client, WritingClient(crowd.client, "/mnt/v2/records")
     _, oldest, *others = client.sh(f"ls {top}/.snapshots").split()
     read = "dd bs=4k count=1 status=none <&3"
-    listed = client.sh(f"cd {top}/.snapshots; exec 3<{oldest}/file; ls {' '.join(others)}; {read}", timeout_s=300)
+    began_s = time.monotonic()
+    listed = client.sh(f"cd {top}/.snapshots; exec 3<{oldest}/file; ls {' '.join(others)}; {read}", timeout_s=200)
+    print(f"entering {len(others)} snapshots took {time.monotonic() - began_s:.1f} s")
     assert listed.split().count("file") == listed.split().count("many") == len(others) and listed.endswith("text")
     assert writer.end()["acknowledged"] and 64 < crowd.mounts() < 1000
     assert "not permitted" in client.sh(f"! ls {top}/.snapshots/{oldest}/many/7 2>&1")

@@ -255,7 +255,7 @@ class ExportResponder:
 
         view = self._served.view_at(split(request)[1]) if request and cache == "nfsd.export" else None
         if self._views and view and (completed := self._views.complete_for(view)):
-            # No reply would be right. The flush makes nfsd tell the client to repeat its request.
+            # No reply would be right. After up to 5 s, nfsd tells the client to repeat its request.
             completed.add_done_callback(lambda _: self._background.soon(partial(self._flush, cache)))
         elif request:
             name = split(request)[0]

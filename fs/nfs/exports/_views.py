@@ -8,7 +8,8 @@ does not know, and the request waits until this module has answered (`tracking/_
   at a time, so that other requests come in between. Clients get only the attributes of such an *incomplete* view.
 - The handle of a view needs only that view, with its nested exports. A client that was reading one therefore continues
   right after a failover. But `ls -l` also uses the handle of each view. If no client has ever entered the snapshot,
-  the handle can only be that of the view's root, so the view stays incomplete until nfsd asks about a name in it.
+  the handle can only be that of the view's root. The view then stays incomplete until several such requests follow
+  each other, as they do before a Linux client enters it, or until nfsd asks about a name in it.
 
 All answers are withdrawn regularly. A view for which no client has asked again by the next time is unmounted.
 """
@@ -48,6 +49,8 @@ CROWD = 300
 NESTED_MAX, COMPLETE_MIN = 800, 8
 """A client that enters every snapshot causes at most this many mounts of nested exports, or complete views."""
 _SHELVES_AT_ONCE = 30
+_ENTERING_REQUESTS, _ENTERING_S = 3, 2.0
+"""Linux asks for a view's capabilities, limits and attributes before it enters. A listing needs one request."""
 
 
 class SnapshotSource(Protocol):
@@ -93,6 +96,8 @@ class SnapshotViews:
         self._complete: dict[tuple[str, str], bool] = {}
         """The owners and snapshots of the views that have got their nested exports, the one that was least recently
         asked for first, and whether that was since the answers were withdrawn. Any thread may read it."""
+        self._asked: dict[SnapshotView, tuple[int, float]] = {}
+        """How many requests for an incomplete view have followed each other, and when the last one came."""
         self._refused: set[str] = set()
         self._withdrawn_s = 0.0
 
@@ -227,7 +232,7 @@ class SnapshotViews:
         self._answers.withdraw_all()
         self._flush("nfsd.fh")
         self._examined, self._listed, self._withdrawn_s = defaultdict(set), set(), time.monotonic()
-        self._complete = dict.fromkeys(self._complete, False)
+        self._complete, self._asked = dict.fromkeys(self._complete, False), {}
 
     def _receive(self, pipe: int) -> None:
         for identity in set(self._answers.questions(pipe)):
@@ -253,12 +258,13 @@ class SnapshotViews:
             self._is_answering = False
 
     def _advance(self, identity: str, *, enters: bool) -> None:
-        names, path = self._snapshots.names(), None
+        names, path, once = self._snapshots.names(), None, False
         if view := self._find(identity, names):
             self._mount_postponed(views.mount_around(self._table, dirname(self._shelf_paths[view.owner])))
         if view and (shelf := self._shelves.get(view.owner)):
             if view.snapshot:
-                (self._enter if enters or self._may_lead_inside(view) else self._examine)(view.owner, view.snapshot)
+                once = not (enters or self._may_lead_inside(view) or self._count_request(view) >= _ENTERING_REQUESTS)
+                (self._examine if once else self._enter)(view.owner, view.snapshot)
                 place = moved(view.node, view.owner, join(shelf.path, view.snapshot))
                 path = place if view.snapshot in shelf.attached and os.path.isdir(place) else None
             elif lacking := set(names) - self._examined[view.owner]:
@@ -270,12 +276,17 @@ class SnapshotViews:
                 path = shelf.path
         if path is None:
             self._refused.add(identity)
-        self._answers.answer(identity, path)
+        self._answers.answer(identity, path, once=once)
 
     def _may_lead_inside(self, view: SnapshotView) -> bool:
         """Returns whether a handle of the view may be used for more than the attributes of its root."""
         is_root_only = view.node == view.owner and not self._is_complete(view) and not self._nfs3
         return not is_root_only or self._snapshots.may_be_entered(view.snapshot)
+
+    def _count_request(self, view: SnapshotView) -> int:
+        (count, last_s), now_s = self._asked.get(view, (0, 0.0)), time.monotonic()
+        self._asked[view] = (count + 1 if now_s < last_s + _ENTERING_S else 1), now_s
+        return self._asked[view][0]
 
     def _find(self, identity: str, names: tuple[str, ...]) -> SnapshotView | None:
         for name in ("", *reversed(names)):

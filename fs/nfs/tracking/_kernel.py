@@ -19,7 +19,7 @@ from fs.nfs._inodes import open_inode
 from fs.nfs.load import _connections
 from fs.nfs.load.requests import connection
 from fs.nfs.tracking._renewals import Renewals
-from fs.nfs.tracking._view_paths import REFUSED, ViewPaths, identity_in
+from fs.nfs.tracking._view_paths import ONCE, REFUSED, ViewPaths, identity_in
 from fs.nfs.tracking.dormancy import address_of
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info, written_inodes
 
@@ -222,6 +222,11 @@ class KernelNfsd:
             self._opened.get(domain, {}).pop(key, None)
             self._waiting.setdefault(request, self.now_s() + _VIEW_WITHIN_S)
             self._ask_again_s = 0.0
+        elif self._views and path.startswith(ONCE):
+            self._views.withdraw(filter(None, [identity_in(key)]))
+            self._opened.get(domain, {}).pop(key, None)
+            if not self._write(domain, key, _EXPIRED, path.removeprefix(ONCE)):
+                self._answer_briefly(domain, key)
         elif path != REFUSED and self._write(domain, key, _NEVER, path):
             self._opened.setdefault(domain, {})[key] = path
         else:

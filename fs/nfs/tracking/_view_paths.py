@@ -14,6 +14,8 @@ from fs.kernel.words import quote
 
 REFUSED = b"refused"
 """The answer for an identity that belongs to no view."""
+ONCE = b"once "
+"""Precedes the path in an answer that is good for only one request."""
 _DIGITS = 32
 _WITH_UUID = (b"6 \\x", b"7 \\x")
 
@@ -55,8 +57,8 @@ class ViewPaths:
         text = os.read(pipe, 1024 * _DIGITS).decode()
         return [text[start : start + _DIGITS] for start in range(0, len(text), _DIGITS)]
 
-    def answer(self, identity: str, path: str | None) -> None:
-        target = REFUSED if path is None else quote(path).encode()
+    def answer(self, identity: str, path: str | None, *, once: bool = False) -> None:
+        target = REFUSED if path is None else ONCE * once + quote(path).encode()
         if self.read(identity) != target:
             self.withdraw([identity])
             os.symlink(target, f"{self._links}/{identity}")

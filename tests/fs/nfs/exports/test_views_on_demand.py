@@ -255,6 +255,24 @@ def test_the_handle_of_a_view_that_no_client_has_entered_mounts_no_nested_export
     assert server.reply() and NAMES[2] in nested(server)
 
 
+def test_the_requests_before_a_client_enters_a_view_complete_it(server, monkeypatch):
+    """nfsd would make the client wait for 5 s if it entered an incomplete view."""
+
+    def request():
+        server.ask("/top", NAMES[0])
+        assert server.reply() == f"/top/.snapshots/{NAMES[0]}"
+        return bool(nested(server))
+
+    server.open(NESTING)
+    server.views.serve()
+    server.entered.clear()
+    monkeypatch.setattr(_kernel, "_ASK_AGAIN_S", 60)
+    monkeypatch.setattr(_views, "_ENTERING_S", 0)
+    assert not any(request() for _ in range(5))
+    monkeypatch.setattr(_views, "_ENTERING_S", 60)
+    assert [request(), request()] == [False, True]
+
+
 def test_a_client_that_enters_every_snapshot_causes_a_limited_number_of_mounts(server):
     served = server.open(NESTING)
     server.views.serve()
