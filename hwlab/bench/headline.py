@@ -1,23 +1,15 @@
 """The part `headline`: the client pauses of the README, from the same hosts in one run."""
 
-from dataclasses import replace
-
 from hwlab.bench.figures import ratio, spread
-from hwlab.bench.local.builds import PREVIOUS, THIS, MirrorBuild, in_turns
+from hwlab.bench.local.builds import BUILDS, THIS, MirrorBuild, in_turns
 from hwlab.bench.local.outages import FAILOVER, LOCAL_MOVE, MOVE, PRIMARY_DIES, SHARED
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import pacemaker, peer
 from hwlab.bench.pauses.cluster import BenchCluster
-from hwlab.bench.pauses.events import SETTLE_S
-from hwlab.image.package import ensure_commit
 
-RELEASED = replace(PREVIOUS, title="hactl 0.5.0", suffix=", 0.5.0", release=ensure_commit("59c6521f"))
-BUILDS = (THIS, RELEASED)
 TUNED = "Pacemaker, fastest settings"
 STARTED_S = 6.0
 """By then, udev has handled the devices of a volume that has just started."""
-MOVES = 3
-"""A planned move is cheap to repeat, and its pause varies more than that of a failover."""
 VIRTUAL = ", timing `virtual`"
 VIRTUAL_TIMING = ("overdue_ms=5000", "lease_ms=5900", "daemon_hang_ms=6000")
 STORAGE = {"local disks": (PRIMARY_DIES, LOCAL_MOVE), "a shared LUN": (FAILOVER, MOVE)}
@@ -28,7 +20,7 @@ def measure(measurement: Measurement) -> None:
         cluster = BenchCluster(lab, measurement)
         for build in reversed(BUILDS):
             build.add_mirror(cluster)
-        for build in in_turns(measurement.runs, BUILDS):
+        for build in in_turns(measurement.runs):
             measure_pauses(cluster, build, build.suffix)
         cluster.install(THIS.release)
         cluster.hactl("config", "set", *VIRTUAL_TIMING)
@@ -46,8 +38,7 @@ def measure_pauses(cluster: BenchCluster, build: MirrorBuild, suffix: str) -> No
     for name, (failover, move) in zip((build.mirror, SHARED), STORAGE.values(), strict=True):
         cluster.serve_only([name])
         with cluster.loaded([name]) as feed:
-            for settle_s in (STARTED_S, *[SETTLE_S] * (MOVES - 1)):
-                cluster.move(move + suffix, name, feed, settle_s=settle_s)
+            cluster.move(move + suffix, name, feed, settle_s=STARTED_S)
         cluster.fail_over(failover + suffix, [name])
     cluster.settled()
 

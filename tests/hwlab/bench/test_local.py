@@ -55,7 +55,7 @@ def test_the_timing_virtual_is_that_of_the_product() -> None:
 
 
 def test_a_failover_is_compared_with_the_shared_lun_of_the_same_build_and_timing() -> None:
-    pauses = {"": (900, 600), headline.VIRTUAL: (3300, 3000), headline.RELEASED.suffix: (1000, 500)}
+    pauses = {"": (900, 600), headline.VIRTUAL: (3300, 3000), builds.PREVIOUS.suffix: (1000, 500)}
     values = {
         row + suffix: {PAUSE: [pause_ms]}
         for suffix, pair in pauses.items()
@@ -66,5 +66,5 @@ def test_a_failover_is_compared_with_the_shared_lun_of_the_same_build_and_timing
     assert [(cells[0], cells[2]) for cells in rows] == [
         ("| hactl on local disks", "1.50"),
         ("| hactl on local disks, timing `virtual`", "1.10"),
-        ("| hactl on local disks, 0.5.0", "2.00"),
+        ("| hactl on local disks, 0.4.0", "2.00"),
     ]
