@@ -28,7 +28,6 @@ from fs.nfs.exports import channel
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports._views import SnapshotViews
 from fs.nfs.exports.channel import CacheReply, ServedExports
-from fs.nfs.exports.views import SnapshotView
 from fs.rules.access import Access
 from fs.rules.table import ExportTable, Facts
 
@@ -73,8 +72,6 @@ class ExportResponder:
         self._channels: dict[str, int] = {}
         self._names = names
         self._read_only, self._stopped = False, frozenset[str]()
-        self._view_entries: dict[SnapshotView, dict[tuple[str, str], CacheReply]] = {}
-        """The entries for views that lack their nested exports. They belong to the background thread."""
         self._caches: int | None = None
         """The directory of the caches, for the background thread, which is not in the volume's namespace."""
 
@@ -152,7 +149,7 @@ class ExportResponder:
 
     def _build(self, table: ExportTable, *, running: bool, renew: bool = False) -> ServedExports:
         served = self._tree.build(table, renew=renew)
-        return self._views.open(served, self._flush, self._expire, running=running) if self._views else served
+        return self._views.open(served, self._flush, running=running) if self._views else served
 
     def _flush(self, *names: str) -> None:
         """May be called by any thread."""
@@ -238,7 +235,6 @@ class ExportResponder:
     def _flush_replies(self) -> None:
         self._names.unwatch()
         self._flush(*channel.CACHES)
-        self._view_entries.clear()
 
     def _serve(self, cache: str, fd: int) -> None:
         try:
@@ -250,8 +246,6 @@ class ExportResponder:
             level = logging.INFO if expiry == channel.NEVER else logging.DEBUG  # A denied client may retry often.
             _log.log(level, "volume=%s export request %s %r -> %r", self._volume, cache, request, reply.line(expiry))
             self._write(cache, reply.line(expiry))
-            if reply.incomplete:
-                self._view_entries.setdefault(reply.incomplete, {})[reply.key] = reply
 
         view = self._served.view_at(split(request)[1]) if request and cache == "nfsd.export" else None
         if self._views and view and (completed := self._views.complete_for(view)):
@@ -260,11 +254,6 @@ class ExportResponder:
         elif request:
             name = split(request)[0]
             self._decide(lambda facts: channel.answer(cache, request, self._offered(name), facts), finish)
-
-    def _expire(self, view: SnapshotView) -> None:
-        """Each entry keeps its content, because a request that races with this write gets that."""
-        for reply in self._view_entries.pop(view, {}).values():
-            self._write("nfsd.export", reply.line(channel.EXPIRED))
 
     def _decide(
         self, ask: Callable[[Facts], CacheReply], finish: Callable[[CacheReply, int], None], *, first: bool = True

@@ -75,7 +75,6 @@ class SnapshotViews:
         self.announce: Callable[[], None] = lambda: None
         """Is called after `is_shown` has become true, and BEFORE the first view is mounted. It may raise OSError."""
         self._flush: Callable[..., None] = lambda *caches: None
-        self._expire: Callable[[SnapshotView], None] = lambda view: None
         self._table = ExportTable(())
         self._paths: dict[str, str] = {}
         """The local path of each node."""
@@ -117,25 +116,17 @@ class SnapshotViews:
         """A listed shelf gets one for each new snapshot."""
         return bool(self._listed) or any(shelf.attached for shelf in self._shelves.copy().values())
 
-    def open(
-        self,
-        served: ServedExports,
-        flush: Callable[..., None],
-        expire: Callable[[SnapshotView], None],
-        *,
-        running: bool,
-    ) -> ServedExports:
+    def open(self, served: ServedExports, flush: Callable[..., None], *, running: bool) -> ServedExports:
         """Follows a new tree, or adopts what an earlier hactld has mounted, except for views that may be incomplete.
         Requests for views wait until `serve`.
 
-        `flush` empties the named caches of nfsd, and any thread may call it. The background thread calls `expire` for
-        a view that has become complete. Unless nfsd is `running`, it must ask about each mount of a tree, so the
-        shelves can wait for `prepare`."""
+        `flush` empties the named caches of nfsd, and any thread may call it. Unless nfsd is `running`, it must ask
+        about each mount of a tree, so the shelves can wait for `prepare`."""
         self._serving = False
         with self._lock:
             self._mount_postponed(*self._postponed)  # Clients can still enter the old tree.
             self._close_shelves()
-            self._table, self._flush, self._expire = served.table, flush, expire
+            self._table, self._flush = served.table, flush
             self._paths = {node: path for path, node in served.nodes.items()}
             self._shelf_paths = {export.path: path for path, export in served.table.shelves.items()}
             self._nodes = views.nodes_on_shelves(served.table)
@@ -336,7 +327,8 @@ class SnapshotViews:
                 self._unmount([key])
                 raise
             self._complete[key] = True
-            self._in_background(partial(self._expire, SnapshotView(owner, name, owner)))
+            # Linux 7.2 keeps using an entry of this cache that is overwritten with an expired one.
+            self._in_background(partial(self._flush, "nfsd.export"))
         self._complete = {other: asked for other, asked in self._complete.items() if other != key} | {key: True}
 
     def _in_background(self, call: Callable[[], None]) -> None:

@@ -29,7 +29,7 @@ from fs.rules.table import INSIDE, ClientAddress, ExportTable, Facts, ancestry, 
 
 # When entries expire, in seconds since 1970. A change of the exports flushes the caches, and a request while hactld is
 # restarted would make a client wait.
-NEVER, EXPIRED = 0x7FFFFFFF, 1
+NEVER = 0x7FFFFFFF
 
 CACHES = ("auth.unix.ip", "nfsd.export")
 
@@ -104,8 +104,6 @@ class CacheReply(NamedTuple):
     admitted: bool = False
     """Whether the client got all that it asked for."""
     rule: Access | None = None
-    incomplete: SnapshotView | None = None
-    """The entry must expire when this view gets its nested exports."""
 
     def line(self, expiry: int = NEVER) -> bytes:
         return (" ".join(quote(str(word)) for word in (*self.key, expiry, *self.content)) + "\n").encode()
@@ -193,9 +191,8 @@ def _view_reply(
     # An export with `inherit` must not show snapshots to the clients of an enclosing one that hides its own.
     is_shown = export and (export.path == view.node or export.snapshots == INSIDE)
     if export and is_shown and (rule := export.rule_for(address, facts)):
-        incomplete = None if served.is_complete(view) else view
-        words = _export_words(rule, view.identity, _NOHIDE | FLAGS[READ_ONLY] | (_V4ROOT if incomplete else 0))
-        return CacheReply(key, words, admitted=True, rule=rule, incomplete=incomplete)
+        flags = _NOHIDE | FLAGS[READ_ONLY] | (0 if served.is_complete(view) else _V4ROOT)
+        return CacheReply(key, _export_words(rule, view.identity, flags), admitted=True, rule=rule)
     is_seen = view.snapshot or table.admitting(served.nodes[dirname(key[1])], address, facts)
     return CacheReply(key, _refusal(view.identity) if is_seen else ())
 

@@ -60,15 +60,13 @@ class Server:
         os.dup2(self._end.fileno(), self.recorder.channels[0])
         monkeypatch.setattr(_kernel, "os", type("os", (), {**vars(os), "read": staticmethod(self._read)}))
         self.views = SnapshotViews("v1", run / "export", run, self, self.background, nfs3=False)
-        self.expired, self.entered = [], set(NAMES)
+        self.entered = set(NAMES)
         self.open([f"/e{number} *" for number in range(300)])
 
     def open(self, lines, *, running=False):
         table = table_of((), lines)
         served = ServedExports(table=table, nodes={f"{self.run}{node}": node for node in table.nodes})
-        return self.views.open(
-            served, lambda *caches: self.flushed.extend(caches), self.expired.append, running=running
-        )
+        return self.views.open(served, lambda *caches: self.flushed.extend(caches), running=running)
 
     @staticmethod
     def _read(fd, size):
@@ -235,7 +233,7 @@ def test_a_listing_mounts_no_nested_export_and_the_handle_of_a_view_mounts_only_
     assert not nested(server) and not served.is_complete(view)
     server.ask("/top", NAMES[0])
     server.reply()
-    assert nested(server) == {NAMES[0]: 100} and served.is_complete(view) and server.expired == [view]
+    assert nested(server) == {NAMES[0]: 100} and served.is_complete(view) and "nfsd.export" in server.flushed
     server.open(NESTING, running=True)
     assert not server.mounted() and not served.is_complete(view)
 
