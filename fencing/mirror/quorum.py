@@ -330,7 +330,11 @@ class MirrorHandle(Handle):
             needed_seq = min(members.of(label)[wwid].seen for wwid in members.legs(label))
             annex = annex.branched(Branch(label.seq, secrets.token_hex(5)), needed_seq)
         times = {wwid: unix_s for wwid, unix_s in annex.data_unix_s.items() if wwid in label.wwids}
-        times |= dict.fromkeys(complete, int(self.ports.unix_s()))
+        # A leg can stay complete for seconds after it has gone, so a silent one gets the time of the label that it has.
+        now_s = int(self.ports.unix_s())
+        silent = (complete & times.keys()) - self.answering if self.answering else set()
+        times |= dict.fromkeys(silent & self.current, min(max(times.values(), default=now_s), now_s))
+        times |= dict.fromkeys(complete - silent, now_s)
         committed = self.label.seq if self.label else annex.committed
         return replace(label, annex=replace(annex, committed=committed, data_unix_s=times))
 

@@ -70,12 +70,14 @@ def test_a_change_finishes_although_its_primary_is_killed_after_any_step(change)
     assert passes > 3
 
 
+@pytest.mark.parametrize("after_s", range(5))
 @pytest.mark.parametrize("leg", [A, B])
-def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg):
+def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg, after_s):
+    """The leg leaves at any time between two labels."""
     world = World(0)
     world.unanswered = 0
     world.follow_the_status()
-    world.run(3 * CLEAR_S)
+    world.run(3 * CLEAR_S + after_s)
     world.tamper(leg)
     assert world.checker.culprit == leg
     world.follow_the_status()
