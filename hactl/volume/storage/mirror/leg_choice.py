@@ -33,8 +33,8 @@ def newest_leg(found: Labels) -> str | None:
     legs = [leg for leg in readable_legs(found) if is_consistent(leg, found)]
     if not legs:
         return None
-    best = max(legs, key=lambda leg: (leg in members.having(found[leg], COMPLETE), age(found[leg])))
     times = {leg: found[leg].annex.data_unix_s.get(leg, 0) for leg in legs}
+    best = max(legs, key=lambda leg: (leg in members.having(found[leg], COMPLETE), age(found[leg]), times[leg]))
     rivals = [leg for leg in legs if leg in members.having(found[leg], COMPLETE)]
     if times[best] < max(times.values()) or any(members.lacks(found[best], found[leg]) for leg in rivals):
         return None
