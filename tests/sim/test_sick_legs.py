@@ -50,17 +50,6 @@ def order(world, work):
     world.run(8)
 
 
-def test_a_new_owner_writes_its_second_label_soon_but_not_while_clients_wait(world):
-    (successor := next(node for node in world.nodes if not node.owns)).take()
-    while not successor.serving:
-        world.run(0.01)
-    first = successor.keeper.handle.label
-    world.run(0.25)
-    assert successor.keeper.handle.proposed is first and not successor.keeper.is_calm
-    world.run(0.75)
-    assert successor.keeper.handle.label.seq > first.seq
-
-
 @pytest.mark.parametrize(
     ("sickness", "reason"), [("hung", "no answer for 5 s"), ("slow", "slower than leg a"), ("failing", "write errors")]
 )

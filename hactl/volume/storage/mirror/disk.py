@@ -60,6 +60,10 @@ def device_of(label: Label) -> MirrorDevice:
     return MirrorDevice(label.volume_uuid, RECORDS_OFFSET, LABEL_AREA_END)
 
 
+FIRST_GUARD_S = 0.3
+"""A new owner's first guard writes a label, for which the assembly and the returning clients would have to wait."""
+
+
 @dataclass(kw_only=True)
 class MirroredDisk(FencedDisk):
     """`known`: the newest label that this node has seen. `listed`: WWID -> device. `site`: this node's domain."""
@@ -78,6 +82,7 @@ class MirroredDisk(FencedDisk):
     stir: Callable[[], None] = lambda: None
     """Ends the rest of the keeper. It runs on the event loop."""
     _is_guarding: bool = False
+    _guard_from_s: float = 0.0
     _recorded: Held | None = None
     _tended: Label | None = None
     _keeper: MirrorKeeper | None = None
@@ -209,6 +214,7 @@ class MirroredDisk(FencedDisk):
             self.known(), self._ports, floor=self._floor(), intent=self._intend, settle=self._settle
         )
         self._hold(handle)
+        self._guard_from_s = self.clock.monotonic_s() + FIRST_GUARD_S
         self._own(handle)
         return handle.timings
 
@@ -368,6 +374,8 @@ class MirroredDisk(FencedDisk):
 
     def guard(self, keeper: MirrorKeeper, *, pulse: bool, is_idle: bool) -> None:
         """A label that differs only by its pulse gives `resync_legs` no work on an idle mirror."""
+        if self.clock.monotonic_s() < self._guard_from_s:  # The keeper is not calm yet, so this is repeated.
+            return
         before, self._is_guarding = keeper.handle.proposed, True
         try:
             keeper.guard(pulse=pulse)

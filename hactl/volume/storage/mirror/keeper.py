@@ -33,8 +33,6 @@ _log = logging.getLogger(__name__)
 WORKING, SYNCED, FAILED, CUT = LegCondition
 PULSE_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
-FIRST_PULSE_S = 0.5
-"""A new owner's second label exposes a leg that is restored to before the takeover. Clients must not wait for it."""
 RETRY_S = 1.0
 SILENT_S = 10.0
 """How long a leg may keep its return waiting before the status says why."""
@@ -73,13 +71,11 @@ class MirrorKeeper:
     _guarded: Label | None = None
     """The label of the last `guard`, if that found exactly its complete legs working and idle."""
     _closed: bool = False
-    _committed_s: float = field(init=False)
-    _has_committed: bool = False
+    _committed_s: float = 0.0
     _held_since_s: float | None = None
 
     def __post_init__(self) -> None:
         self._hold_last_leg(members.having(self.handle.proposed, COMPLETE))  # Clients may read before the first guard.
-        self._committed_s = self.handle.ports.clock() - PULSE_S + FIRST_PULSE_S
         self.rescue = Rescue(self.device.bad_blocks)
         self._returns = LegReturns(
             handle=self.handle,
@@ -153,7 +149,7 @@ class MirrorKeeper:
         complete = members.having(label, COMPLETE)
         behind = set(filterfalse(handle.is_writing, handle.answering - handle.current))
         returning = behind | (handle.current & (members.legs(label) - complete - self._returns.queued))
-        return self._has_committed and not (returning or complete & handle.failing)
+        return not (returning or complete & handle.failing)
 
     @property
     def awaits_a_label(self) -> bool:
@@ -237,7 +233,7 @@ class MirrorKeeper:
                 raise self._lose(error.what) from error
             raise
         # The pause counts from the end, because a leg can return only between two commits.
-        self._committed_s, self._held_since_s, self._has_committed = self.handle.ports.clock(), None, True
+        self._committed_s, self._held_since_s = self.handle.ports.clock(), None
         silent = self.handle.behind()
         self._labelled_s = {wwid: self._labelled_s.get(wwid, now_s) for wwid in silent}
 
