@@ -6,6 +6,7 @@ from hwlab.bench.local.outages import FAILOVER, LOCAL_MOVE, MOVE, PRIMARY_DIES, 
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import pacemaker, peer
 from hwlab.bench.pauses.cluster import BenchCluster
+from hwlab.bench.pauses.events import SETTLE_S
 
 TUNED = "Pacemaker, fastest settings"
 STARTED_S = 6.0
@@ -33,12 +34,13 @@ def measure(measurement: Measurement) -> None:
             peer.measure_peer(measurement, TUNED, other, cluster.client)
 
 
-def measure_pauses(cluster: BenchCluster, build: MirrorBuild, suffix: str) -> None:
+def measure_pauses(cluster: BenchCluster, build: MirrorBuild, suffix: str, moves: int = 1) -> None:
     cluster.install(build.release)
     for name, (failover, move) in zip((build.mirror, SHARED), STORAGE.values(), strict=True):
         cluster.serve_only([name])
         with cluster.loaded([name]) as feed:
-            cluster.move(move + suffix, name, feed, settle_s=STARTED_S)
+            for settle_s in (STARTED_S, *[SETTLE_S] * (moves - 1)):
+                cluster.move(move + suffix, name, feed, settle_s=settle_s)
         cluster.fail_over(failover + suffix, [name])
     cluster.settled()
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench import headline, page, snapshots, takeover, throughput
+from hwlab.bench import headline, page, slowdown, snapshots, takeover, throughput
 from hwlab.bench.local import drbd, fsync, outages
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases, copies, many_exports, many_volumes, peer
@@ -26,6 +26,7 @@ class BenchPart:
 
 PARTS = {
     "headline": BenchPart(measure=headline.measure, table=headline.table),
+    "slowdown": BenchPart(measure=slowdown.measure, table=slowdown.table),
     "drbd": BenchPart(measure=drbd.measure, table=drbd.writes_table),
     "site": BenchPart(measure=cycles.measure, table=results.table),
     "pauses": BenchPart(measure=cases.measure_pauses, table=cases.table),

@@ -1,6 +1,6 @@
 """The builds that take turns on the same hosts. Each has a mirror that it has created itself."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from hwlab.bench.pauses.cluster import BenchCluster
@@ -33,7 +33,7 @@ PREVIOUS = MirrorBuild(
 BUILDS = (THIS, PREVIOUS)
 
 
-def in_turns(runs: int) -> Iterator[MirrorBuild]:
+def in_turns(runs: int, builds: Sequence[MirrorBuild] = BUILDS) -> Iterator[MirrorBuild]:
     """Every second run reverses the order. That cancels a steady drift of the machine, and halves the installations."""
     for run in range(runs):
-        yield from reversed(BUILDS) if run % 2 else BUILDS
+        yield from reversed(builds) if run % 2 else builds
