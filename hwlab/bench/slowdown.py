@@ -10,7 +10,7 @@ from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.image.package import ensure_commit
 
 RELEASED = replace(PREVIOUS, title="hactl 0.5.0", suffix=", 0.5.0", release=ensure_commit("59c6521f"))
-MOVES = 3
+MOVES = 4
 """A planned move is cheap to repeat, and its pause varies more than that of a failover."""
 
 
