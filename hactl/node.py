@@ -37,7 +37,8 @@ from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.config.storage_orders import ordered_luns, removal, removed_volumes
 from hactl.errors import HaError
-from hactl.storage_checks.local_disks.watch import LocalDiskWatch
+from hactl.local_disks.service import LocalDisks
+from hactl.local_disks.watch import LocalDiskWatch
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.helper_check import HelperCheck
 from hactl.volume.health.state_check import StateCheck
@@ -46,7 +47,6 @@ from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import LeaseChanged, VolumePhase, VolumeStep
 from hactl.volume.steps.gate import GateKeeper
-from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
 from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable

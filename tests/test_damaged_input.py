@@ -18,9 +18,9 @@ from fs.nfs.v3.wire._nsm import NsmProtocol
 from hactl.cluster.history.store import History
 from hactl.config.directives import Directives
 from hactl.errors import HaError
+from hactl.local_disks._backing import Backing
 from hactl.storage_checks.results import PreflightResults
 from hactl.volume.record import Records
-from hactl.volume.storage.local_disks._backing import Backing
 from nodewatch.consensus import stable
 from tests.compatibility.test_stored_data import FIRST, FOURTH, SECOND, THIRD
 from tests.fs.mount import test_lvm_tables as lvm

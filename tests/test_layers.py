@@ -24,16 +24,16 @@ TOUCHING = {
 }  # fmt: skip
 PURE_HACTL = (
     "api/node_status", "api/status", "cluster/explain", "cluster/freshness",
-    "config/local_disks", "volume/storage/local_disks/plan", "cluster/leader", "cluster/levels",
+    "config/local_disks", "local_disks/plan", "cluster/leader", "cluster/levels",
     "cluster/members", "cluster/messages", "cluster/placement", "storage_checks/exercise",
     "storage_checks/preflight", "volume/steps/full_pool",
     "volume/health/reach", "volume/storage/sets",
     "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
-    "storage_checks/local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
+    "local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
     "volume/state_machine", "volume/storage/erasure/rules", "api/status", "volume/changes/next_step",
-    "volume/storage/local_disks/privacy",
+    "local_disks/privacy",
     "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
-    *(f"api/drivers/notifications/{name}" for name in ("ledger", "message", "policy", "settings")),
+    *(f"notify/{name}" for name in ("ledger", "message", "policy", "settings")),
 )  # fmt: skip
 
 

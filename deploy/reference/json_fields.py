@@ -15,11 +15,11 @@ from deploy.reference.commands import PROGRAMS, walk
 from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
 from hactl.cli.changes import JSON_HELP, ChangeResult
-from hactl.cli.disks.paths import StoragePathRow
 from hactl.cli.hosts.doctor import SharedDiskRow
 from hactl.cli.show.problems import StatusSummary
 from hactl.doctor.reach import FloatingIpRow
 from hactl.doctor.rules import HostFinding
+from hactl.local_disks.commands.paths import StoragePathRow
 from hactl.protocol.history import HistoryEntry, TimedStep
 from hactl.protocol.placement import Succession
 from hactl.protocol.status import WatchedStatus

@@ -8,11 +8,11 @@ from types import NoneType, UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from deploy.reference.json_fields import ADDED_FIELDS
+from hactl.backup.commands import BackupRow
 from hactl.cli.changes import ChangeResult
-from hactl.cli.hosts.backup import BackupRow
 from hactl.cli.volume.exports import ExportRow
+from hactl.notify.requests import DeliveryRow
 from hactl.protocol.history import HistoryEntry
-from hactl.protocol.problems.notifications import DeliveryRow
 from hactl.protocol.status import WatchedStatus
 from hactl.protocol.volumes import SnapshotRow, VolumeClient
 

@@ -14,11 +14,11 @@ from hactl.config.reboot_order import REBOOT
 from hactl.config.storage_orders import SettingsOrder, is_move_due, settings_of
 from hactl.errors import NoAnswer
 from hactl.node import Node
+from hactl.protocol.luns import ChangeStorage
 from hactl.protocol.nodes import DirectiveIssued, DirectiveRequest
 from hactl.protocol.placement import PlacementReply
 from hactl.protocol.rolling import RebootHosts
 from hactl.protocol.status import MaintenanceStatus
-from hactl.protocol.storage.luns import ChangeStorage
 
 STORED_S = 10.0
 LOOK_S = 0.05

@@ -16,7 +16,6 @@ from fencing.port import Lun
 from hactl import __version__
 from hactl.api import aliases
 from hactl.api.directives import end_orders, maintenance_status
-from hactl.api.drivers.backups import backup_of
 from hactl.api.drivers.reboots import reboot_progress
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.recent_log import RecentLog
@@ -27,6 +26,8 @@ from hactl.api.status.disks import change_progress, disk_rows
 from hactl.api.status.problems.cluster import unusable_devices
 from hactl.api.status.problems.summary import Onsets
 from hactl.api.stopping import stop_state
+from hactl.backup.driver import backup_of
+from hactl.backup.requests import KINDS, GetBackupSettings, ManageBackup, SetBackup
 from hactl.cluster.config_changes import progress
 from hactl.cluster.history.counts import TakeoverCounts
 from hactl.cluster.history.events import subscribe
@@ -38,10 +39,12 @@ from hactl.config.directives import placement_of
 from hactl.config.review import misspelled_volumes
 from hactl.config.storage_orders import settings_of, storage_of
 from hactl.errors import HaError, RequestRefused
+from hactl.local_disks.requests import ClaimDisk, DiskRow, GetDisks
 from hactl.node import Node
-from hactl.protocol.backups import KINDS, GetBackupSettings, ManageBackup, SetBackup
+from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
 from hactl.protocol.codec import RootRequest, convert
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
+from hactl.protocol.luns import ChangeProgress, ChangeStorage, CheckLuns, EndOrders, GetChange
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.nodes import (
     AddNode,
@@ -61,11 +64,8 @@ from hactl.protocol.nodes import (
 from hactl.protocol.placement import Explain, PlacementRequest
 from hactl.protocol.problems import catalogue as kinds
 from hactl.protocol.problems.catalogue import ProblemKind, Symptom
-from hactl.protocol.problems.notifications import GetNotifications, SendTestMessages, SetNotifications
 from hactl.protocol.rolling import GetReboot, RebootHosts, RebootProgress
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
-from hactl.protocol.storage.disks import ClaimDisk, DiskRow, GetDisks
-from hactl.protocol.storage.luns import ChangeProgress, ChangeStorage, CheckLuns, EndOrders, GetChange
 from hactl.protocol.volumes import (
     EvictClient,
     GetClients,

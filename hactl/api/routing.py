@@ -17,10 +17,10 @@ from functools import partial
 from typing import TypeVar, get_args
 
 from hactl.api import directives
-from hactl.api.drivers.backups import BackupDriver
 from hactl.api.drivers.commands import RelayedCommands
-from hactl.api.drivers.notifications.driver import Notifier
 from hactl.api.errands import Errands
+from hactl.backup.driver import BackupDriver
+from hactl.backup.requests import BackupRun, ManageBackup
 from hactl.cluster import placement
 from hactl.cluster.explain import explain
 from hactl.cluster.messages import (
@@ -42,16 +42,17 @@ from hactl.cluster.messages import (
 from hactl.cluster.placement.disk_orders import require_storage_orders
 from hactl.cluster.requests import Messenger
 from hactl.errors import HaError, NoAnswer, RequestRefused
+from hactl.local_disks.requests import ClaimDisk, ClaimedDisk
+from hactl.local_disks.watch import PATH_ACTIONS
 from hactl.node import Node
-from hactl.protocol.backups import BackupRun, ManageBackup
+from hactl.notify.driver import Notifier
 from hactl.protocol.changes import LunEdit, VolumeChange
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, convert, decode
+from hactl.protocol.luns import ChangeStorage, CheckedLuns, CheckLuns
 from hactl.protocol.nodes import ConfigRequest, DirectiveIssued, DirectiveRequest, RunTrial
 from hactl.protocol.placement import ConfirmOff, Explain, Explanation, PlacementReply, PlacementRequest
 from hactl.protocol.rolling import RebootHosts
 from hactl.protocol.status import VolumeStatus
-from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk
-from hactl.protocol.storage.luns import ChangeStorage, CheckedLuns, CheckLuns
 from hactl.protocol.volumes import (
     RECORD_STOP_S,
     CommandOutput,
@@ -66,7 +67,6 @@ from hactl.protocol.volumes import (
     VolumeClient,
     WriteStop,
 )
-from hactl.storage_checks.local_disks.watch import PATH_ACTIONS
 from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, PreflightRelay
 from hactl.volume import admin
 from hactl.volume.changes.check import check_luns

@@ -13,12 +13,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from hactl.backup.requests import BACKUP_SUBJECT
 from hactl.cluster.messages import Assign, Message, Report, Update, UpdateWanted
 from hactl.config.directives import DISK_SUBJECT, VOLUME_SUBJECT
 from hactl.config.storage_orders import SETTINGS_SUBJECT, STORAGE_SUBJECT
-from hactl.protocol.backups import BACKUP_SUBJECT
+from hactl.notify.requests import NOTIFY_SUBJECT
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.problems.notifications import NOTIFY_SUBJECT
 from nodewatch.ipc.view import NodeView
 
 AGAIN = (0, 1, 3, 7)

@@ -9,17 +9,15 @@ import uuid
 from dataclasses import replace
 from pathlib import Path
 
-from hactl.api.drivers.backups import BackupDriver
 from hactl.api.drivers.commands import RelayedCommands
 from hactl.api.drivers.luns import ChangeDriver
-from hactl.api.drivers.notifications.driver import Notifier
-from hactl.api.drivers.notifications.survey import ProblemSurvey
 from hactl.api.drivers.reboots import RebootDriver
 from hactl.api.errands import Errands, systemctl
 from hactl.api.handlers import Handlers
 from hactl.api.recent_log import RecentLog
 from hactl.api.routing import Router
 from hactl.background import Background
+from hactl.backup.driver import BackupDriver
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.counts import TakeoverCounts
@@ -37,10 +35,14 @@ from hactl.config.settings import Config, Paths
 from hactl.config.storage_orders import is_move_due, removed_volumes
 from hactl.daemon.keepalive import Keepalive
 from hactl.file_thread import FileThread
+from hactl.local_disks._backing import Backing
+from hactl.local_disks.service import LocalDisks
+from hactl.local_disks.watch import LocalDiskWatch
 from hactl.node import Node
+from hactl.notify.driver import Notifier
+from hactl.notify.survey import ProblemSurvey
 from hactl.protocol.placement import MoveVolume
 from hactl.storage_checks.exerciser import Exerciser
-from hactl.storage_checks.local_disks.watch import LocalDiskWatch
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
@@ -53,8 +55,6 @@ from hactl.volume.record import Records
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.io_timeouts import disk_slack_ms
-from hactl.volume.storage.local_disks._backing import Backing
-from hactl.volume.storage.local_disks.service import LocalDisks
 from hactl.volume.timeline import HostClock
 from hactl.volume.upkeep.clients import Clients
 from hactl.volume.upkeep.paths import PathWatch
@@ -145,6 +145,7 @@ class DaemonParts:
             is_own_disk=lambda wwid: self.node.local_disks.is_own(wwid),
             is_arriving=lambda wwid: self.node.local_disks.is_arriving(wwid),
             uses_local_disks=lambda: self.node.local_disks.is_server(),
+            await_closed_sessions=lambda wwid: self.node.local_disks.await_closed_sessions(wwid),
             writes_ended=lambda wwid: self.router.writes_ended(wwid),
             is_move_due=lambda volume_uuid, epoch: is_move_due(directives.known, volume_uuid, epoch),
             is_removed=lambda volume_uuid: volume_uuid in removed_volumes(directives.known),

@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from fs.address._floating_ip import watch_links
-from hactl.api.drivers.backups import START_EVERY_S
 from hactl.background import in_pool
+from hactl.backup.driver import START_EVERY_S
 from hactl.cluster.messages import REPEAT_S
 from hactl.daemon.parts import EXCHANGE_S, DaemonParts
-from hactl.storage_checks.local_disks.watch import CHECK_DISKS_S
+from hactl.local_disks.watch import CHECK_DISKS_S
 from hactl.volume.health.helper_check import CHECK_HELPERS_S
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, agents
 from nodewatch._host import lock_code

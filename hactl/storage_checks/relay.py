@@ -52,7 +52,7 @@ JOURNALS = "journals"
 JOURNALS_COMMAND = (sys.executable, "-m", "hactl.doctor._journal")
 MEASURE_DISK = "measure-disk"
 """An action without a session: the kernel asks the device behind one of the node's legs for its size."""
-MEASURE_COMMAND = (sys.executable, "-m", "hactl.storage_checks.local_disks._measure")
+MEASURE_COMMAND = (sys.executable, "-m", "hactl.local_disks._measure")
 
 
 def trial(

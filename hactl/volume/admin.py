@@ -23,6 +23,7 @@ from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.codec import convert
 from hactl.protocol.volumes import SnapshotRow
+from hactl.snapshots.upkeep import measure, protect_by_default, publish, trim
 from hactl.volume.changes.interface import OLDER_RELEASE
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import changed_label, lacks_project_quotas, with_settings
@@ -31,7 +32,6 @@ from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
-from hactl.volume.upkeep.snapshots import measure, protect_by_default, publish, trim
 from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)

@@ -80,6 +80,8 @@ class NodeContext:
     """Returns whether this local disk belongs to a node that has only just appeared."""
     uses_local_disks: Callable[[], bool] = lambda: True
     """Returns whether this node has a leg, and therefore logs in to local disks."""
+    await_closed_sessions: Callable[[str], None] = lambda wwid: None
+    """Blocks while a disk that this node exports has commands of a closed session. Raises HaError if they last."""
     writes_ended: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     is_move_due: Callable[[str, int], bool] = lambda uuid, epoch: False

@@ -24,11 +24,11 @@ from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import Volume
 from hactl.volume.steps.executor import Executor
+from hactl.volume.storage._write_cache import always_flush
 from hactl.volume.storage.adopted import AdoptedDisk, AdoptedStorage, mapping_of
 from hactl.volume.storage.fenced_disk import FencedDisk
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.io_timeouts import disk_slack_ms
-from hactl.volume.storage.local_disks._write_cache import always_flush
 from hactl.volume.storage.mirror.disk import MirroredDisk, MirrorStorage, device_of
 from hactl.volume.storage.sets import LunSet
 from hactl.volume.timeline import Timeline
@@ -102,6 +102,7 @@ def _make_storage(
             open=_open,
             site=site,
             is_own=node.is_own_disk,
+            await_abandoned=node.await_closed_sessions,
             ask_host=node.writes_ended,
             copy_turns=node.copy_turns,
             slack_ms=disk_slack_ms(luns.label, node.config.cluster.timing),

@@ -20,23 +20,23 @@ from fs.mount.thin.protection import Notes
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
-from hactl.api.drivers.backups import backup_of
-from hactl.api.drivers.notifications.driver import SETTINGS
-from hactl.api.drivers.notifications.ledger import merged
-from hactl.api.drivers.notifications.settings import NotifySettings
+from hactl.backup.driver import backup_of
+from hactl.backup.settings import BackupSettings
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
 from hactl.config import storage_orders
 from hactl.config.directives import MAINTENANCE, Directives, drain_of
 from hactl.config.local_disks import local_disks
 from hactl.config.reboot_order import REBOOT, RebootOrder
+from hactl.local_disks import plan
+from hactl.local_disks._backing import Backing
+from hactl.notify.driver import SETTINGS
+from hactl.notify.ledger import merged
+from hactl.notify.settings import NotifySettings
 from hactl.protocol.codec import encode
 from hactl.storage_checks.exercise import ExerciseRecord
 from hactl.storage_checks.results import PreflightResults
 from hactl.volume.record import Records
-from hactl.volume.storage.local_disks import plan
-from hactl.volume.storage.local_disks._backing import Backing
-from hactl.volume.upkeep.backup.settings import BackupSettings
 from nodewatch.config._identity import this_node
 from nodewatch.config.parser import parse_config
 from nodewatch.consensus import stable

@@ -22,13 +22,13 @@ from random import Random
 import pytest
 
 from fs.mount.snapshots import is_name, name_at
+from hactl.backup import restic as restic_module
+from hactl.backup.offsite import DirectorySite, VolumeSite
+from hactl.backup.programs import BackupPrograms, Interrupted
+from hactl.backup.progress import BackupMarkers
+from hactl.backup.restic import CHECKED, INCOMPLETE, ResticRepository
+from hactl.backup.settings import BackupSettings
 from hactl.errors import HaError
-from hactl.volume.upkeep.backup import restic as restic_module
-from hactl.volume.upkeep.backup.offsite import DirectorySite, VolumeSite
-from hactl.volume.upkeep.backup.programs import BackupPrograms, Interrupted
-from hactl.volume.upkeep.backup.progress import BackupMarkers
-from hactl.volume.upkeep.backup.restic import CHECKED, INCOMPLETE, ResticRepository
-from hactl.volume.upkeep.backup.settings import BackupSettings
 from hwlab.cluster.setup import wait_until
 from tests.lab.random_tree import RandomTree, allocated_bytes, describe
 

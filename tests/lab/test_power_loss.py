@@ -74,7 +74,7 @@ def test_the_lab_catches_a_target_that_offers_fua_and_ignores_it():
     with served_lab("nofua", "localcache") as lab:
         servers = [lab.hosts["n1"], lab.hosts["n2"]]
         for host in servers:
-            host.sh(plant, f"{MODULES_DIR}/hactl/volume/storage/local_disks")
+            host.sh(plant, f"{MODULES_DIR}/hactl/local_disks")
         in_parallel(lambda host: host.power.off(), servers)
         serve(lab, print)
         assert "1" in servers[0].sh("cat /sys/block/sd*/queue/fua")

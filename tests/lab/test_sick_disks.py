@@ -23,7 +23,7 @@ PREEMPT_BESIDE_READS = """
 import sys, threading, time
 from fencing.devices._disk import open_lun
 from fencing.port import evict
-from hactl.volume.storage.local_disks._initiator import sessions
+from hactl.local_disks._initiator import sessions
 lun = open_lun(sessions()[sys.argv[1]].device)
 lun.labels.read_at(0, 4096)
 [victim] = lun.port.read().keys

@@ -21,7 +21,7 @@ from hactl.config.local_disks import WWID_PREFIX
 from hactl.config.storage_orders import pending_orders, storage_of
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import LunEdit, LunLayout
-from hactl.protocol.storage.luns import ChangeStorage
+from hactl.protocol.luns import ChangeStorage
 from hactl.volume.changes.next_step import BeginChange, CloseOrder, EndOrder, MoveForChange, next_step
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.storage.mirror.disk import MirroredDisk

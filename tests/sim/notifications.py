@@ -16,15 +16,15 @@ from itertools import count
 from types import SimpleNamespace as Fake
 from unittest.mock import patch
 
-from hactl.api.drivers.notifications import courier
-from hactl.api.drivers.notifications.courier import DELIVERY_S, Delivery
-from hactl.api.drivers.notifications.driver import SETTINGS, Notifier
-from hactl.api.drivers.notifications.settings import NotifySettings
-from hactl.api.drivers.notifications.survey import ProblemSurvey
 from hactl.api.status.problems.summary import Onsets
 from hactl.background import Background
 from hactl.config.directives import Directive, Directives
 from hactl.errors import NoAnswer
+from hactl.notify import courier
+from hactl.notify.courier import DELIVERY_S, Delivery
+from hactl.notify.driver import SETTINGS, Notifier
+from hactl.notify.settings import NotifySettings
+from hactl.notify.survey import ProblemSurvey
 from hactl.protocol.codec import encode
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.problems import Problem

@@ -15,8 +15,8 @@ from fencing import _lost_luns
 from fencing.errors import FencingError
 from fencing.mirror import members
 from fencing.testing.fake import fake_lun
-from hactl.cli.disks.local import disk_of
 from hactl.errors import HaError
+from hactl.local_disks.commands.local import disk_of
 from hactl.volume.offline.rules import refuse_servable
 from hactl.volume.storage.mirror import leg_choice
 from tests.hactl.cluster.test_copies import status

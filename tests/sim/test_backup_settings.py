@@ -2,11 +2,11 @@
 
 import pytest
 
+from hactl.backup.requests import GetBackupSettings, SetBackup
+from hactl.backup.settings import BackupSettings
 from hactl.errors import HaError
-from hactl.protocol.backups import GetBackupSettings, SetBackup
 from hactl.protocol.history import GetHistory
 from hactl.protocol.volumes import RescanDisks
-from hactl.volume.upkeep.backup.settings import BackupSettings
 
 from .scenario import scenario
 
@@ -17,7 +17,7 @@ SET, GET = SetBackup(volume="v1", kind="restic", private=SETTINGS.encode()), Get
 @pytest.fixture
 def cluster(monkeypatch):
     """No run is ever due, because the simulation has neither systemd nor files."""
-    monkeypatch.setattr("hactl.api.drivers.backups._is_due", lambda *_: False)
+    monkeypatch.setattr("hactl.backup.driver._is_due", lambda *_: False)
     with scenario(nodes=3) as made:
         yield made
 

@@ -13,9 +13,9 @@ from hactl.api import routing
 from hactl.api.errands import Errands
 from hactl.cluster.messages import Rescan
 from hactl.config.storage_orders import storage_of, storage_order
+from hactl.protocol.luns import ChangeStorage, EndOrders
 from hactl.protocol.nodes import DrainNode
 from hactl.protocol.placement import StartVolume, StopVolume
-from hactl.protocol.storage.luns import ChangeStorage, EndOrders
 from hactl.protocol.volumes import GetStopState, RescanDisks
 from hactl.volume import wiring
 from hactl.volume.changes import check, interface, lun_set

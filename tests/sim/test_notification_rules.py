@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from hactl.api.drivers.notifications import driver, policy
-from hactl.api.drivers.notifications.ledger import Ledger
+from hactl.notify import driver, policy
+from hactl.notify.ledger import Ledger
 
 from .notifications import EPOCH_S, MAIL, mentions, play, problem, run_seed
 

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from hactl.api.drivers.notifications import courier
-from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.errors import RequestRefused
+from hactl.notify import courier
+from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
+from hactl.notify.settings import NotifySettings
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetHistory
 from hactl.protocol.placement import MoveVolume
-from hactl.protocol.problems.notifications import GetNotifications, SendTestMessages, SetNotifications
 
 from .administrator import announce_shutdown
 from .outages import status_on

@@ -10,10 +10,10 @@ from hactl.cluster.placement import PlacementPlan, candidates
 from hactl.cluster.placement.copies import volume_on
 from hactl.config.local_disks import local_disks
 from hactl.config.storage_orders import storage_order
+from hactl.local_disks.requests import DiskRow
 from hactl.protocol.codec import convert
+from hactl.protocol.luns import ChangeProgress
 from hactl.protocol.status import LunChangeStatus
-from hactl.protocol.storage.disks import DiskRow
-from hactl.protocol.storage.luns import ChangeProgress
 from hactl.volume.changes.next_step import ChangeStep, next_step
 
 

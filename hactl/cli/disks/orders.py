@@ -9,16 +9,16 @@ from dataclasses import asdict, dataclass, replace
 import click
 
 from hactl.cli.client import Exit, fail, named, wait_until
-from hactl.cli.disks import local
-from hactl.cli.disks.local import NodeDisk
-from hactl.cli.disks.privacy import require_private_legs
 from hactl.cli.options import say
 from hactl.errors import RefusalCode, RequestRefused
+from hactl.local_disks.commands import local
+from hactl.local_disks.commands.local import NodeDisk
+from hactl.local_disks.commands.privacy import require_private_legs
+from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.protocol.changes import LunEdit
 from hactl.protocol.client import call
+from hactl.protocol.luns import ChangeStorage, CheckedLuns, CheckLuns, GetChange
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
-from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, GetDisks
-from hactl.protocol.storage.luns import ChangeStorage, CheckedLuns, CheckLuns, GetChange
 from hactl.volume.offline.disks import wwid_or_name
 
 CHECK_S = 30.0

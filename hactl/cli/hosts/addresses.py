@@ -16,10 +16,10 @@ from hactl.cli.options import config_option, confirm, timeout_option, yes_option
 from hactl.cluster.config_changes.requests import edit_of, refuse_mistakes
 from hactl.config.files import readdressed, write_file
 from hactl.config.settings import load, read_cluster, read_text
+from hactl.local_disks.requests import GetDisks
 from hactl.protocol.client import call
 from hactl.protocol.nodes import SetAddresses
 from hactl.protocol.status import GetStatus
-from hactl.protocol.storage.disks import GetDisks
 from nodewatch.config._identity import is_own
 from nodewatch.config.cluster import Addresses
 from nodewatch.config.links import with_addresses

@@ -12,8 +12,6 @@ import click
 
 from hactl.cli import render
 from hactl.cli.client import Exit
-from hactl.cli.disks import paths
-from hactl.cli.disks.privacy import privacy_findings
 from hactl.cli.hosts.blockers import blockers_on
 from hactl.cli.options import json_option
 from hactl.doctor.reach import (
@@ -28,9 +26,11 @@ from hactl.doctor.reach import (
 )
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
 from hactl.errors import HaError, RequestRefused
+from hactl.local_disks.commands import paths
+from hactl.local_disks.commands.privacy import privacy_findings
+from hactl.local_disks.requests import GetDisks
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, MemberStatus, NodeStanding, VolumeStatus
-from hactl.protocol.storage.disks import GetDisks
 from hactl.storage_checks.relay import (
     BLOCKERS_COMMAND,
     FACTS_COMMAND,

@@ -14,9 +14,9 @@ from hactl.cli.hosts.over_ssh import START_S, Remote, look_at, start
 from hactl.cli.options import NODE, config_option, say
 from hactl.config.files import for_node
 from hactl.config.settings import Paths, read_cluster, read_text
+from hactl.local_disks.requests import GetDisks
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding
-from hactl.protocol.storage.disks import GetDisks
 from nodewatch.config.cluster import BUILTIN
 
 package_option = click.option(
@@ -85,8 +85,8 @@ def _not_joined(names: Collection[str]) -> list[str]:
 
 
 def _replace_witnesses(names: Collection[str]) -> None:
-    from hactl.cli.disks.local import NodeDisk  # Most commands of `hactl node` start without importing fencing.
     from hactl.cli.disks.orders import WantedChange
+    from hactl.local_disks.commands.local import NodeDisk  # Most commands of `hactl node` import no fencing.
 
     for row in call(GetDisks()):
         state = call(GetStatus())

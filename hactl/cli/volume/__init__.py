@@ -1,7 +1,7 @@
 """`hactl volume` and its commands."""
 
+from hactl.backup.commands import backup
 from hactl.cli.client import CommandGroup
-from hactl.cli.hosts.backup import backup
 from hactl.cli.volume import (
     adopt,
     change,
@@ -15,7 +15,7 @@ from hactl.cli.volume import (
     stopped,
     survey,
 )
-from hactl.cli.volume.snapshots.commands import snapshot
+from hactl.snapshots.commands.group import snapshot
 
 volume = CommandGroup(
     "volume",

@@ -14,7 +14,6 @@ from fencing.label import SINCE, format_of
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, progress, wait_until
-from hactl.cli.disks.privacy import require_private_settings
 from hactl.cli.options import (
     NODE,
     VOLUME,
@@ -36,6 +35,7 @@ from hactl.cli.volume.show import describe
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.errors import HaError
+from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
 from hactl.protocol.placement import MoveVolume

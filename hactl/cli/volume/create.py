@@ -16,10 +16,7 @@ from fs.mount.thin import protection, schedule
 from fs.stack import KINDS
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks import local
-from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
-from hactl.cli.disks.privacy import require_private_new
 from hactl.cli.disks.relay import RelayableCommand, run_on
 from hactl.cli.options import (
     clients_option,
@@ -35,11 +32,14 @@ from hactl.cli.options import (
 )
 from hactl.cli.volume.handles import first_generation
 from hactl.config.settings import load
+from hactl.local_disks.commands import local
+from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, storage_network_option
+from hactl.local_disks.commands.privacy import require_private_new
+from hactl.local_disks.requests import ClaimDisk
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
 from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
-from hactl.protocol.storage.disks import ClaimDisk
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings

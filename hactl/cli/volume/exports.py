@@ -16,12 +16,12 @@ from fs.rules.table import INSIDE, Export, ExportTable
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.disks.privacy import require_private_settings
 from hactl.cli.options import VOLUME, config_option, json_option, xfs_risk_option
 from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
 from hactl.cli.volume.stopped import NOT_SERVED
 from hactl.errors import RefusalCode, RequestRefused
+from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus

@@ -16,9 +16,6 @@ from fencing.label import MIRROR, Label
 from fencing.mirror import members
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks import local
-from hactl.cli.disks.local import ANY_DISK, NodeDisk, storage_network_option
-from hactl.cli.disks.privacy import require_private_new
 from hactl.cli.options import (
     DISK,
     clients_option,
@@ -38,11 +35,14 @@ from hactl.cli.volume.handles import STALE
 from hactl.cli.volume.plan import plan_option
 from hactl.config.settings import Config, load
 from hactl.errors import RequestRefused
+from hactl.local_disks.commands import local
+from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, storage_network_option
+from hactl.local_disks.commands.privacy import require_private_new
+from hactl.local_disks.requests import ClaimDisk
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
+from hactl.protocol.luns import EndOrders
 from hactl.protocol.status import ClusterStatus, GetStatus
-from hactl.protocol.storage.disks import ClaimDisk
-from hactl.protocol.storage.luns import EndOrders
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings

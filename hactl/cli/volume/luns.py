@@ -15,20 +15,20 @@ from fencing.errors import some
 from fencing.label import MemberState
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks.local import ANY_DISK, NodeDisk, disk_of
 from hactl.cli.disks.orders import WantedChange, await_the_rest, checked_luns, order_the_rest
-from hactl.cli.disks.replacement import reuses_disk
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, warn, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.plan import Plan, agree_with_move, backups, force_option, plan_option, stall_of_move
 from hactl.cli.volume.recover import cancel_unserved, replace_lost
 from hactl.config.settings import load
 from hactl.errors import HaError, RefusalCode, RequestRefused
+from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, disk_of
+from hactl.local_disks.commands.replacement import reuses_disk
 from hactl.protocol.changes import CancelChange, Cancelled, Grow, Grown
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
+from hactl.protocol.luns import GetChange
 from hactl.protocol.status import ClusterStatus, VolumeStatus
-from hactl.protocol.storage.luns import GetChange
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, MEASURE_DISK, trial
 from hactl.volume.offline.disks import wwid_or_name

@@ -11,16 +11,16 @@ import click
 from fencing.label import SINCE
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
-from hactl.cli.disks.local import ANY_DISK, NodeDisk, disk_of, require_usable_nodes
 from hactl.cli.disks.orders import WantedChange, checked_luns
 from hactl.cli.options import VOLUME, config_option, megabytes, whole_seconds
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.plan import Plan, agree_with_move, plan_option
+from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, disk_of, require_usable_nodes
 from hactl.protocol.changes import Compared, CompareLegs, TuneMirror
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
-from hactl.protocol.storage.luns import GetChange
+from hactl.protocol.luns import GetChange
 from hactl.volume.offline.disks import label_on, wwid_or_name
 
 

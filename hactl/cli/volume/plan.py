@@ -11,11 +11,11 @@ import click
 from hactl.cli.changes import plan_option as plan_option
 from hactl.cli.changes import warn_in_plan
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks.local import NodeDisk
 from hactl.cli.disks.orders import WantedChange
 from hactl.cli.hosts.blockers import deleted_files_warning, move_warning
 from hactl.cluster.messages import HANDED_OVER
 from hactl.errors import HaError
+from hactl.local_disks.commands.local import NodeDisk
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
 from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus

@@ -13,7 +13,6 @@ from fencing.mirror import members
 from fs.mount.superblock import CheckOutcome
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, wait_until
-from hactl.cli.disks.local import disk_of
 from hactl.cli.disks.orders import await_the_rest, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.change import look, wait_for_volume
@@ -22,6 +21,7 @@ from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.start_stop import order_stop
 from hactl.cli.volume.stopped import find_stopped
 from hactl.config.settings import load
+from hactl.local_disks.commands.local import disk_of
 from hactl.protocol.client import call
 from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.status import ClusterStatus, VolumeStatus, Wanted

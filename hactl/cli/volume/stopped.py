@@ -13,13 +13,13 @@ from fs.mount.superblock import FILE_SYSTEMS, CheckOutcome
 from fs.stack import KINDS
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, wait_until
-from hactl.cli.disks.local import APPEAR_S
 from hactl.cli.disks.relay import RelayableCommand, may_relay, run_on
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.config.local_disks import is_local
 from hactl.config.settings import load
+from hactl.local_disks.commands.local import APPEAR_S
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, MissingVolume
 from hactl.protocol.volumes import GetStopState, RescanDisks, StopState

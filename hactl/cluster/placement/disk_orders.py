@@ -16,8 +16,8 @@ from hactl.config.storage_orders import StorageOrder, pending_orders, storage_of
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
 from hactl.protocol.codec import convert
+from hactl.protocol.luns import ChangeStorage
 from hactl.protocol.nodes import ShareDisk
-from hactl.protocol.storage.luns import ChangeStorage
 from hactl.protocol.volumes import RescanDisks
 
 BEGIN_MS = 180_000

@@ -16,7 +16,7 @@ from hactl.background import in_pool
 from hactl.config.local_disks import is_local
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
-from hactl.protocol.storage.luns import CheckedLuns
+from hactl.protocol.luns import CheckedLuns
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.storage.mirror.change_rules import withdrawn_voters
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 from fs.errors import FsError
 from fs.mount.durability.mount_options import enforces_projects
 from hactl.errors import RequestRefused
+from hactl.snapshots.upkeep import tend_snapshots
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import VolumePhase
-from hactl.volume.upkeep.snapshots import tend_snapshots
 from hactl.volume.upkeep.step import step
 
 RETRY_S = 10.0

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from hactl.api.handlers import command_text
-from hactl.cli.hosts import backup
-from hactl.volume.upkeep.backup.settings import BackupSettings
+from hactl.backup import commands as backup
+from hactl.backup.settings import BackupSettings
 from tests.hactl.cli.examples import run
 
 RELEASED_FILE = """\

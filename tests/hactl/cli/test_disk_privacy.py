@@ -5,13 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from hactl.cli.disks import privacy
 from hactl.errors import CommandFailed
+from hactl.local_disks.commands import privacy
+from hactl.local_disks.privacy import demands_privacy
+from hactl.local_disks.requests import DiskRow, GetDisks
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.status import VolumeStatus
-from hactl.protocol.storage.disks import DiskRow, GetDisks
 from hactl.protocol.volumes import NodeNetworks
-from hactl.volume.storage.local_disks.privacy import demands_privacy
 
 PRIVATE = ("192.0.2.0/24,sec=krb5p",)
 CLIENTS, ALIAS, CABLE, TUNNEL, ROUTED = "192.0.2.{}", "10.1.0.{}", "10.2.0.{}", "10.3.0.{}", "10.4.{}.1"

@@ -12,19 +12,20 @@ from fencing.label import MAGIC, Disk, encode
 from fencing.mirror import members
 from hactl.api.routing import Router
 from hactl.cli import witness
-from hactl.cli.disks import local, orders, overwrite, replacement
+from hactl.cli.disks import orders, overwrite
 from hactl.cli.volume import create, luns
 from hactl.cluster.messages import DiskClaim
 from hactl.config.directives import DISK_SUBJECT, Directive
 from hactl.config.local_disks import WWID_PREFIX
 from hactl.config.settings import load
+from hactl.local_disks import _backing
+from hactl.local_disks.commands import local, replacement
+from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.protocol.changes import LunLayout
 from hactl.protocol.codec import convert
-from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, GetDisks
-from hactl.protocol.storage.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
+from hactl.protocol.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
 from hactl.volume.offline import disks
 from hactl.volume.storage.erasure import _overlap
-from hactl.volume.storage.local_disks import _backing
 from tests.fencing.conftest import label_for
 from tests.hactl.cli.examples import run
 from tests.hactl.cli.test_disk import ANSWERS, WORDS

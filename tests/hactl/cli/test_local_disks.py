@@ -6,11 +6,11 @@ import click
 import pytest
 
 from hactl.cli.client import Exit
-from hactl.cli.disks import local
 from hactl.cli.volume import create
 from hactl.config.local_disks import WWID_PREFIX
 from hactl.errors import CommandFailed, HaError, NoAnswer, RequestRefused
-from hactl.protocol.storage.disks import ClaimDisk, ClaimedDisk, DiskRow, GetDisks
+from hactl.local_disks.commands import local
+from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, DiskRow, GetDisks
 from hactl.volume.offline import disks
 from tests.hactl.cli.examples import STATE, run
 

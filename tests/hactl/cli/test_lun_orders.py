@@ -7,7 +7,7 @@ import pytest
 from hactl.cli.disks import orders
 from hactl.cli.volume import luns, mirror
 from hactl.protocol.changes import LunEdit, LunLayout
-from hactl.protocol.storage.luns import ChangeProgress, ChangeStorage, CheckedLuns, CheckLuns
+from hactl.protocol.luns import ChangeProgress, ChangeStorage, CheckedLuns, CheckLuns
 from tests.hactl.cli.examples import run
 from tests.hactl.cli.test_volume import STATE, VOLUME, answer
 

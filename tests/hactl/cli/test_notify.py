@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from hactl.api.drivers.notifications.settings import NotifySettings
 from hactl.api.handlers import command_text
-from hactl.cli.show import notify
+from hactl.notify import commands as notify
+from hactl.notify.settings import NotifySettings
 from tests.hactl.cli.examples import run
 
 LOGIN = "--user me --password-file password"

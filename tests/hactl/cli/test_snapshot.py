@@ -70,7 +70,7 @@ def test_a_removal_from_a_stopped_volume_reads_the_label_again_after_the_listing
     answers["status"] = {"ok": True, "result": {**STATE, "volumes": [{**STATE["volumes"][0], "state": "stopped"}]}}
     outdated, current = Mock(list_snapshots=lambda: [SimpleNamespace(**ROWS[0], holds=())]), Mock()
     outdated.luns.label.thin = False
-    monkeypatch.setattr("hactl.cli.volume.snapshots.commands.find_stopped", Mock(side_effect=[outdated, current]))
+    monkeypatch.setattr("hactl.snapshots.commands.group.find_stopped", Mock(side_effect=[outdated, current]))
     assert run("volume", "snapshot", "remove", "v1", ROWS[0]["name"]).exit_code == 0
     current.remove_snapshot.assert_called_once_with(ROWS[0]["name"])
 
@@ -101,7 +101,7 @@ def layered(answers):
 def test_a_plan_names_the_snapshots_that_would_go_and_a_terminal_is_asked(layered, monkeypatch, words, doomed):
     assert re.findall(r"\d{8}T\d{6}Z", run("volume", "snapshot", *words.split(), "--plan").output) == doomed
     if doomed:
-        monkeypatch.setattr("hactl.cli.volume.snapshots.requests._is_terminal", lambda: True)
+        monkeypatch.setattr("hactl.snapshots.commands.calls._is_terminal", lambda: True)
         monkeypatch.setattr("click.confirm", lambda _: False)
         result = run("volume", "snapshot", *words.split())
         assert result.exit_code == 1 and doomed[0] in result.output and "nothing was changed" in result.output

@@ -17,8 +17,8 @@ from hactl.config.directives import DISK_SUBJECT, MAINTENANCE, Directive
 from hactl.config.storage_orders import storage_of, storage_order
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import LunLayout
+from hactl.protocol.luns import ChangeStorage
 from hactl.protocol.nodes import ShareDisk
-from hactl.protocol.storage.luns import ChangeStorage
 from hactl.protocol.volumes import RescanDisks
 from hactl.volume.changes.next_step import Await, BeginChange, CloseOrder, EndOrder, MoveForChange, next_step
 from tests.hactl.cluster.examples import gone, node, ordered

@@ -17,9 +17,9 @@ from hactl.cluster.messages import SnapshotRequest
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings, VolumeChange, to_json
 from hactl.protocol.codec import encode
+from hactl.snapshots.upkeep import protect_by_default
 from hactl.volume import admin
 from hactl.volume.timeline import HostClock
-from hactl.volume.upkeep.snapshots import protect_by_default
 from nodewatch.decode import structure
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.fake_service import FakeService

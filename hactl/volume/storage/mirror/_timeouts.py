@@ -21,7 +21,7 @@ from pathlib import Path
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
 from fs.kernel._atomic_file import write_atomic
 from fs.kernel._libc import try_read_text
-from hactl.volume.storage.local_disks import _initiator
+from hactl.volume.storage import _iscsid
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ def abort_io(volume: str, disk: str, released: Callable[[], bool], after_s: floa
             for _ in range(_ATTEMPTS if paths else 0):
                 for state, session in paths.items():
                     _fail_at_once(state, session, restore)
-                _initiator.reset_sessions(paths.values())
+                _iscsid.reset_sessions(paths.values())
                 if _happens(released, _ATTEMPT_S):
                     return
         _log.warning("volume=%s the I/O of %s cannot be aborted, so clients wait for its timeouts", volume, disk)
@@ -85,7 +85,7 @@ def restore_timeouts() -> None:
     for note in NOTES.glob("session*"):
         try:
             _usual[note.name], _wanted[note.name] = str(int(note.read_text())), None
-            if try_read_text(f"{_initiator.SESSIONS / note.name}/recovery_tmo").strip() in ("", "0"):
+            if try_read_text(f"{_iscsid.SESSIONS / note.name}/recovery_tmo").strip() in ("", "0"):
                 _apply(note.name)
             else:
                 _apply_later(note.name, _ADOPTION_S)
@@ -94,7 +94,7 @@ def restore_timeouts() -> None:
 
 
 def _usual_timeout(session: str) -> str:
-    return _usual.get(session) or (_initiator.SESSIONS / session / "recovery_tmo").read_text().strip()
+    return _usual.get(session) or (_iscsid.SESSIONS / session / "recovery_tmo").read_text().strip()
 
 
 def _set_timeout(session: str, seconds: int | None) -> None:
@@ -115,7 +115,7 @@ def _apply(session: str) -> None:
             return
         seconds = _wanted[session]
         try:
-            timeout = _initiator.SESSIONS / session / "recovery_tmo"
+            timeout = _iscsid.SESSIONS / session / "recovery_tmo"
             timeout.write_text(_usual[session] if seconds is None else str(seconds))
         except OSError as error:
             if error.errno != errno.ENOENT:  # The session still exists.
@@ -167,7 +167,7 @@ def _iscsi_paths(name: str) -> Iterator[tuple[Path, Path]]:
     """Yields the `state` attribute and the session of each path."""
     for path in paths_of(name) if is_multipath(name) else [name]:
         device = (SYS_BLOCK / path / "device").resolve()
-        yield from ((device / "state", _initiator.SESSIONS / part) for part in device.parts if part[:7] == "session")
+        yield from ((device / "state", _iscsid.SESSIONS / part) for part in device.parts if part[:7] == "session")
 
 
 def _change(state: Path, before: str, after: str) -> bool:

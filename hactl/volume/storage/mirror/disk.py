@@ -36,12 +36,11 @@ from fs.stack import Stack
 from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
 from hactl.volume.record import Held
+from hactl.volume.storage._write_cache import always_flush, drops_flushes
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.io_timeouts import USEFUL_S
 from hactl.volume.storage.kinds import MIRRORED
-from hactl.volume.storage.local_disks._target import await_closed_sessions
-from hactl.volume.storage.local_disks._write_cache import always_flush, drops_flushes
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror._timeouts import ReadHold, abort_io
 from hactl.volume.storage.mirror.comparisons import Comparisons
@@ -74,6 +73,7 @@ class MirroredDisk(FencedDisk):
     open: Callable[[Mapping[str, str]], tuple[Lun, ...]]
     site: str
     is_own: Callable[[str], bool] = lambda wwid: False
+    await_abandoned: Callable[[str], None] = lambda wwid: None
     ask_host: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     slack_ms: int = 0
@@ -105,7 +105,7 @@ class MirroredDisk(FencedDisk):
             prepare=lambda lun: partition_disk(self._disk(lun.wwid), with_data=True),
             settle_s=SETTLE_S,
             unix_s=lambda: self.clock.unix_ms() / 1000,
-            await_abandoned=lambda wwid: await_closed_sessions(wwid) if self.is_own(wwid) else None,
+            await_abandoned=self.await_abandoned,
         )
 
     def _ask(

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from hactl.volume.storage.local_disks import _initiator
+from hactl.volume.storage import _iscsid
 from hactl.volume.storage.mirror import _timeouts
 
 
@@ -20,7 +20,7 @@ def session(tmp_path, monkeypatch):
     (tmp_path / "block/disk/device").symlink_to(device)
     monkeypatch.setattr(_timeouts, "SYS_BLOCK", tmp_path / "block")
     monkeypatch.setattr(_timeouts, "NOTES", tmp_path / "notes")
-    monkeypatch.setattr(_initiator, "SESSIONS", session.parent)
+    monkeypatch.setattr(_iscsid, "SESSIONS", session.parent)
     for state in ("_usual", "_wanted"):
         monkeypatch.setattr(_timeouts, state, {})
     return session
@@ -32,7 +32,7 @@ def settings(session):
 
 def abort(monkeypatch, at_reset):
     seen = []
-    monkeypatch.setattr(_initiator, "reset_sessions", lambda _: seen.append(at_reset()))
+    monkeypatch.setattr(_iscsid, "reset_sessions", lambda _: seen.append(at_reset()))
     _timeouts.abort_io("v1", "disk", lambda: bool(seen), 0)
     return seen
 

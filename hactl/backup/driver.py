@@ -1,0 +1,162 @@
+"""Stores the backup settings of volumes, starts the runs that are due, and ends them when a volume leaves."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from fencing.label import SINCE
+from hactl.api.directives import store_details
+from hactl.backup.progress import SRV, UNFINISHED, BackupMarkers, RunRecord
+from hactl.backup.requests import BACKUP_SUBJECT, FORGET, KINDS, START, UNITS, BackupRun, GetBackupSettings, SetBackup
+from hactl.backup.settings import BackupSettings
+from hactl.cluster.messages import BackupRequest
+from hactl.config.directives import Directive
+from hactl.errors import RequestRefused
+from hactl.node import Node
+from hactl.protocol.nodes import DirectiveIssued
+from hactl.volume.local import LocalVolume
+from hactl.volume.state_machine import VolumePhase
+from hactl.volume.upkeep.step import step
+
+START_EVERY_S = 10.0
+RETRY_S, RETRY_MAX_S = 60.0, 3600.0
+FIRST_RUN_S = 2 * 86400
+"""A job that has not had its first success after this time is reported, even if a run is in progress."""
+TIMERS = Path("/etc/systemd/system/timers.target.wants")
+
+
+def backup_of(uuid: str, kind: str) -> str:
+    return f"{BACKUP_SUBJECT}{kind} {uuid}"
+
+
+@dataclass(slots=True)
+class BackupAttempts:
+    """The runs that this node has started under one `cause`, which is the volume's epoch and the settings' serial."""
+
+    cause: object
+    earlier_run: str = ""
+    """The run that had ended before. A move may have interrupted it, which is not a failure."""
+    wait_s: float = 0.0
+    active_s: float = 0.0
+    """When a run was last started, or was seen running."""
+
+
+@dataclass(slots=True, kw_only=True)
+class BackupDriver:
+    """All methods run on the event loop. They raise HaError or OSError."""
+
+    node: Node
+    systemctl: Callable[..., Awaitable[None]]
+    _attempts: dict[tuple[str, str], BackupAttempts] = field(default_factory=dict)
+    _looking: set[tuple[str, str]] = field(default_factory=set)
+    _departed: set[str] = field(default_factory=set)
+
+    def _uuid(self, volume: str) -> str:
+        if not (facts := self.node.facts()).reports_of(volume):
+            raise RequestRefused(f"no node reports a volume {volume!r}; see `hactl status`")
+        return facts.uuid(volume)
+
+    async def settings(self, request: GetBackupSettings) -> Mapping[str, str]:
+        uuid = self._uuid(request.volume)
+        return {kind: found.details for kind in KINDS if (found := self.node.directives[backup_of(uuid, kind)]).on}
+
+    async def store(self, request: SetBackup) -> DirectiveIssued:
+        node, details = self.node, ""
+        if request.kind not in KINDS or not node.view.leader:
+            why = "there is no leader now" if request.kind in KINDS else "that kind of backup is unknown"
+            raise RequestRefused(f"{why}. Nothing was changed")
+        before = node.directives[subject := backup_of(self._uuid(request.volume), request.kind)]
+        if request.private:
+            (wanted := BackupSettings.decode(request.private)).check(request.kind)
+            old = BackupSettings.decode(before.details) if before.on else None
+            if old is None and not node.all_read_labels(SINCE["protect_days"]):
+                why = "a node is unreachable or runs an older release, which would neither run nor protect the settings"
+                raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
+            is_same = old is not None and old.destination(request.kind) == wanted.destination(request.kind)
+            since_unix_s = old.since_unix_s if old and is_same else int(node.clock.unix_ms()) // 1000
+            details = replace(wanted, since_unix_s=since_unix_s).encode()
+        return await store_details(node, subject, details)
+
+    async def carry_out(self, request: BackupRequest) -> BackupRun:
+        volume = self.node.volumes.served(request.volume)
+        if request.of not in KINDS:
+            raise RequestRefused("that kind of backup is unknown")
+        record, markers = RunRecord(request.volume, request.of), BackupMarkers(SRV / request.volume, request.of)
+        run = record.read()
+        if request.action == START and run.ident == request.after and not run.running:
+            await self._start(request.volume, request.of)
+        elif request.action == FORGET:
+            record.end()
+            await step(volume, lambda _: markers.remove_all())
+        return run
+
+    def end_departed(self) -> None:
+        """A run has a mount of its own, which would keep the volume's disks in use."""
+        gone = {name for name, volume in self.node.volumes.seen.items() if _has_departed(volume)}
+        for name in gone - self._departed:
+            for kind in KINDS:
+                with suppress(OSError):
+                    RunRecord(name, kind).end()
+        self._departed = gone
+
+    async def start_due(self) -> None:
+        """Nothing starts during a grace period. A volume whose disks hang delays no other one."""
+        for name, volume in self.node.volumes.seen.items():
+            for kind in KINDS if volume.runtime.machine.phase is VolumePhase.SERVING else ():
+                directive = self.node.directives[backup_of(volume.label.volume_uuid, kind)]
+                if not (directive.on or kind in volume.backups):
+                    volume.failed_backups.pop(kind, None)
+                elif (name, kind) not in self._looking:
+                    self._looking.add((name, kind))
+                    self.node.background.start(self._look(name, volume, kind, directive))
+
+    async def _look(self, name: str, volume: LocalVolume, kind: str, directive: Directive) -> None:
+        with self.node.background.attempt(f"starting the {kind} backup of volume {name}"), suppress(RequestRefused):
+            try:
+                await self._start_if_due(name, volume, kind, directive)
+            finally:
+                self._looking.discard((name, kind))
+
+    async def _start_if_due(self, name: str, volume: LocalVolume, kind: str, directive: Directive) -> None:
+        cause, clock = (volume.epoch, directive.serial), self.node.clock
+        attempts, run = self._attempts.get((name, kind)), RunRecord(name, kind).read()
+        if attempts is None or attempts.cause != cause:
+            attempts = self._attempts[name, kind] = BackupAttempts(cause, "" if run.running else run.ident)
+            volume.failed_backups.pop(kind, None)
+        settings = BackupSettings.decode(directive.details) if directive.on else None
+        now_unix_s = int(clock.unix_ms()) // 1000
+        is_overdue = now_unix_s - settings.since_unix_s > FIRST_RUN_S if settings else not run.running
+        if run.error and run.ident != attempts.earlier_run:
+            volume.failed_backups[kind] = "has failed"
+        elif is_overdue and volume.backups.get(kind) == 0:
+            volume.failed_backups.setdefault(kind, "has never succeeded")
+        elif not run.running:
+            volume.failed_backups.pop(kind, None)
+        if run.running:
+            attempts.active_s = clock.monotonic_s()
+        elif not await step(volume, lambda _: _is_due(name, kind, settings, now_unix_s)):
+            attempts.wait_s = 0.0
+        elif clock.monotonic_s() >= attempts.active_s + attempts.wait_s and not RunRecord(name, kind).read().running:
+            attempts.active_s = clock.monotonic_s()
+            attempts.wait_s = min(max(RETRY_S, 2 * attempts.wait_s), RETRY_MAX_S)
+            await self._start(name, kind)
+
+    async def _start(self, name: str, kind: str) -> None:
+        await self.systemctl("start", f"{UNITS[kind]}@{name}.service")
+
+
+def _has_departed(volume: LocalVolume) -> bool:
+    machine = volume.runtime.machine
+    return not machine.holding or machine.phase in (VolumePhase.LEAVING, VolumePhase.STUCK)
+
+
+def _is_due(name: str, kind: str, settings: BackupSettings | None, now_unix_s: int) -> bool:
+    """Without settings in the cluster, a timer starts the runs, and hactld only repeats those that did not succeed."""
+    markers = BackupMarkers(SRV / name, kind)
+    is_unfinished = markers.unix_s(UNFINISHED) is not None
+    if settings is None:
+        return is_unfinished and (TIMERS / f"{UNITS[kind]}@{name}.timer").is_symlink()
+    return is_unfinished or settings.is_due(markers.unix_s() or 0, now_unix_s)

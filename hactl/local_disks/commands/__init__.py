@@ -1,0 +1,1 @@
+"""`hactl disk`, and the steps that other commands take for local disks."""

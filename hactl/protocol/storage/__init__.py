@@ -1,1 +1,0 @@
-"""The requests and replies about local disks, and about changes of LUNs."""

@@ -1,0 +1,1 @@
+"""The space of volumes, and the quotas of their exports."""

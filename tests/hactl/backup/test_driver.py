@@ -1,0 +1,135 @@
+"""When hactld starts and ends the runs of a backup."""
+
+import asyncio
+from collections import defaultdict
+from types import SimpleNamespace
+
+import pytest
+
+from hactl.background import Background
+from hactl.backup import driver as backups
+from hactl.backup import progress
+from hactl.backup.driver import START_EVERY_S, BackupDriver, backup_of
+from hactl.backup.progress import UNFINISHED, BackupMarkers, RunRecord
+from hactl.backup.requests import BackupRun
+from hactl.backup.settings import DAY_S, BackupSettings
+from hactl.config.directives import Directive
+from hactl.volume.state_machine import VolumePhase
+
+MIDNIGHT_S = 20_000 * DAY_S
+
+
+class Primary:
+    def __init__(self, root) -> None:
+        self.now_s, self.started, self.succeeds = MIDNIGHT_S, [], True
+        self.markers = BackupMarkers(root / "v1", "restic")
+        self.markers.root.mkdir()
+        self.machine = SimpleNamespace(phase=VolumePhase.SERVING, holding=True)
+        self.volume = SimpleNamespace(
+            runtime=SimpleNamespace(machine=self.machine), label=SimpleNamespace(volume_uuid="u"), epoch=1, backups={}
+        )
+        self.volume.failed_backups = {}
+        self.node = SimpleNamespace(
+            volumes=SimpleNamespace(seen={"v1": self.volume}),
+            directives=defaultdict(Directive),
+            background=Background(),
+            clock=SimpleNamespace(monotonic_s=lambda: self.now_s, unix_ms=lambda: self.now_s * 1000),
+        )
+        self.driver = BackupDriver(node=self.node, systemctl=self._systemctl)
+
+    def set(self, **settings) -> None:
+        details = BackupSettings(variables={}, **settings).encode()
+        self.node.directives[backup_of("u", "restic")] = Directive(on=True, details=details)
+
+    async def _systemctl(self, *words) -> None:
+        assert words == ("start", "hactl-backup@v1.service")
+        self.started.append(self.now_s - MIDNIGHT_S)
+        if self.succeeds:
+            self.markers.set("", self.now_s)
+            self.markers.remove(UNFINISHED)
+
+    def run(self, seconds: int) -> list[float]:
+        async def tick() -> None:
+            for _ in range(int(seconds / START_EVERY_S)):
+                await self.driver.start_due()
+                await asyncio.sleep(0)
+                self.now_s += START_EVERY_S
+
+        self.started = []
+        asyncio.run(tick())
+        assert not self.node.background.failing
+        return self.started
+
+
+@pytest.fixture
+def primary(tmp_path, monkeypatch):
+    async def step(volume, call):
+        return call(None)
+
+    for name, value in (("SRV", tmp_path), ("TIMERS", tmp_path), ("step", step)):
+        monkeypatch.setattr(backups, name, value)
+    monkeypatch.setattr(progress, "RUN", tmp_path)
+    return Primary(tmp_path)
+
+
+def test_the_first_run_starts_at_once_and_the_others_follow_the_schedule(primary):
+    primary.set(at_s=1800, every_s=3600)
+    assert primary.run(7200) == [0, 1800, 5400]
+
+
+def test_a_failing_run_is_repeated_ever_more_rarely_but_at_once_after_a_move(primary):
+    primary.set()
+    primary.succeeds = False
+    assert primary.run(8000) == [0, 60, 180, 420, 900, 1860, 3780, 7380]
+    primary.volume.epoch += 1
+    assert primary.run(20) == [8000]
+
+
+def test_an_interrupted_run_is_repeated_after_the_grace_period_although_none_is_scheduled(primary):
+    primary.set()
+    primary.markers.set("", MIDNIGHT_S)
+    primary.markers.set(UNFINISHED, MIDNIGHT_S)
+    primary.machine.phase = VolumePhase.RECLAIMING
+    assert primary.run(30) == []
+    primary.machine.phase = VolumePhase.SERVING
+    assert primary.run(600) == [30]
+
+
+def test_a_run_without_settings_in_the_cluster_is_repeated_only_where_its_timer_is_enabled(primary, tmp_path):
+    primary.volume.backups = {"restic": 0}
+    primary.markers.set(UNFINISHED, MIDNIGHT_S)
+    assert primary.run(30) == []
+    (tmp_path / "hactl-backup@v1.timer").symlink_to("/usr/lib/systemd/system/hactl-backup@.timer")
+    assert primary.run(3600) == [30]
+
+
+def test_runs_end_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(primary, monkeypatch):
+    ended = []
+    monkeypatch.setattr(RunRecord, "end", lambda record: ended.append((primary.machine.phase, record.kind)))
+    for phase in (VolumePhase.SERVING, VolumePhase.SUSPENDED, *[VolumePhase.LEAVING] * 2):
+        primary.machine.phase = phase
+        primary.driver.end_departed()
+    assert ended == [(VolumePhase.LEAVING, "restic"), (VolumePhase.LEAVING, "offsite")]
+
+
+def test_a_failure_is_reported_through_the_retries_until_a_run_succeeds(primary, monkeypatch):
+    last = [BackupRun(ident="before", error="the volume has left this node")]
+    monkeypatch.setattr(RunRecord, "read", lambda record: last[0])
+    primary.set(since_unix_s=MIDNIGHT_S)
+    seen = []
+    for run in (last[0], BackupRun(ident="1", error="no repository"), BackupRun(ident="2", running=True), BackupRun()):
+        last[0] = run
+        primary.run(10)
+        seen.append(dict(primary.volume.failed_backups))
+    assert seen == [{}, {"restic": "has failed"}, {"restic": "has failed"}, {}]
+
+
+def test_a_first_run_that_never_ends_is_reported(primary, monkeypatch):
+    monkeypatch.setattr(RunRecord, "read", lambda record: BackupRun(ident="1", running=True))
+    primary.set(since_unix_s=MIDNIGHT_S)
+    primary.volume.backups = {"restic": 0}
+    primary.run(10)
+    assert primary.volume.failed_backups == {}
+    primary.now_s += 3 * DAY_S
+    primary.run(10)
+    assert primary.volume.failed_backups == {"restic": "has never succeeded"}

@@ -1,0 +1,144 @@
+"""The parts of a run that need no restic or rsync. tests/lab/test_backup_contents.py has the others."""
+
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+
+import pytest
+
+from fs.kernel._libc import pidfd_open
+from fs.mount.snapshots import made_unix_s
+from hactl.backup import __main__ as backup_run
+from hactl.backup import progress, source
+from hactl.backup.programs import BackupPrograms
+from hactl.backup.progress import BackupMarkers, RunRecord
+from hactl.backup.requests import BackupRun
+from hactl.backup.settings import BackupSettings
+from hactl.config.secrets import WITHHELD
+from hactl.errors import HaError, RequestRefused
+from hactl.protocol.volumes import SnapshotReply, SnapshotRow
+
+OLD, NEW = "20200101T000000Z", "20200102T000000Z"
+JOB = """
+import pathlib, sys
+from hactl.backup import __main__ as job, progress
+job.RUN = progress.RUN = pathlib.Path(sys.argv[1])
+programs = job.BackupPrograms.of(job.BackupSettings(variables={}))
+job.back_up = lambda *_: programs.run(["sh", "-c", "trap '' TERM; sleep 600 & echo $!; wait"])
+sys.exit(job.main("restic", "v1"))
+"""
+
+
+def test_a_program_gets_the_secrets_of_the_settings_but_cannot_log_them_or_control_a_terminal(capfd, monkeypatch):
+    monkeypatch.setenv("RESTIC_PASSWORD_FILE", "/of/the/unit")
+    programs = BackupPrograms.of(BackupSettings(variables={"RESTIC_PASSWORD": "hunter2"}))
+    with pytest.raises(HaError, match=r"^sh failed with status 4: \(this message is not shown.*\) \\x1b\[2J$"):
+        programs.run(["sh", "-c", r'printf "$RESTIC_PASSWORD\n$RESTIC_PASSWORD_FILE\033[2J"; exit 4'])
+    assert capfd.readouterr().err == f"{WITHHELD}\n\\x1b[2J\n"
+
+
+def test_a_run_does_not_send_a_stored_password_in_clear_text():
+    settings = BackupSettings(variables={"RESTIC_REPOSITORY": "rest:http://me:s3cret@backup.invalid/v1"})
+    with pytest.raises(HaError, match="use https://"):
+        backup_run._destination(BackupPrograms.of(settings), "restic", "v1")
+
+
+def test_a_missing_program_is_named():
+    with pytest.raises(HaError, match="no-restic is not installed"):
+        BackupPrograms.of(BackupSettings(variables={})).run(["no-restic"])
+
+
+def test_hactld_can_end_a_run_with_all_its_processes(tmp_path, monkeypatch):
+    monkeypatch.setattr(progress, "RUN", tmp_path)
+    record = RunRecord("v1", "restic")
+    assert record.read() == BackupRun()
+    with subprocess.Popen([sys.executable, "-c", JOB, tmp_path], stderr=subprocess.PIPE) as job:
+        grandchild = pidfd_open(int(job.stderr.readline()))
+        assert record.read().running
+        record.end()
+        assert job.wait(30) == 1 and select.select([grandchild], [], [], 30)[0]
+    assert not record.read().running and "was stopped" in record.read().error
+
+
+def test_a_killed_run_is_not_shown_as_running_or_complete(tmp_path, monkeypatch):
+    monkeypatch.setattr(progress, "RUN", tmp_path)
+    with subprocess.Popen([sys.executable, "-c", JOB, tmp_path], stderr=subprocess.PIPE) as job:
+        grandchild = int(job.stderr.readline())
+        job.kill()
+        os.kill(grandchild, signal.SIGKILL)
+    run = RunRecord("v1", "restic").read()
+    assert (run.running, run.error) == (False, "the run was killed")
+
+
+class Primary:
+    """Answers the requests for snapshots."""
+
+    def __init__(self) -> None:
+        self.names, self.held, self.is_full = [OLD], set(), False
+
+    def __call__(self, request, timeout_s):
+        if request.name in self.held or (request.verb == "create" and self.is_full):
+            raise RequestRefused("refused")
+        if request.verb == "create":
+            self.names = [*self.names, NEW][-request.keep :]
+        if request.verb == "remove":
+            self.names.remove(request.name)
+        rows = (SnapshotRow(name=name, size_bytes=1, used_percent=1, mounted=False) for name in self.names)
+        return SnapshotReply(name=NEW, snapshots=tuple(rows))
+
+
+@pytest.fixture
+def primary(tmp_path, monkeypatch):
+    (tmp_path / "v1").mkdir()
+    monkeypatch.setattr(source, "SRV", tmp_path)
+    monkeypatch.setattr(source, "call", answers := Primary())
+    return answers
+
+
+def snapshots(classic_keep=None):
+    return source.BackupSource(node="n1", volume="v1", classic_keep=classic_keep)
+
+
+def test_a_later_run_removes_the_snapshot_of_an_interrupted_one_once_it_is_released(primary, tmp_path):
+    assert snapshots().take(0) == (NEW, "")
+    primary.held = {NEW}
+    snapshots().remove_own()
+    assert primary.names == [OLD, NEW]
+    primary.held = set()
+    snapshots().remove_own()
+    assert (primary.names, os.listdir(tmp_path / "v1")) == ([OLD], [])
+
+
+def test_the_snapshot_that_a_run_of_release_0_4_0_has_left_is_removed(primary, tmp_path):
+    (tmp_path / "v1/.hactl-backup-snapshot").symlink_to(OLD)
+    snapshots().remove_own()
+    assert (primary.names, os.listdir(tmp_path / "v1")) == ([], [])
+
+
+@pytest.mark.parametrize(("classic_keep", "left"), [(None, [OLD]), (3, [OLD, NEW]), (1, [NEW])])
+def test_only_a_classic_snapshot_stays_after_a_success(primary, classic_keep, left):
+    own = snapshots(classic_keep)
+    own.keep(own.take(0)[0])
+    own.remove_own()
+    assert primary.names == left
+
+
+def test_without_a_new_snapshot_the_newest_one_is_copied_once_and_is_not_removed(primary):
+    primary.is_full = True
+    assert snapshots().take(0) == (OLD, "refused")
+    snapshots().remove_own()
+    assert primary.names == [OLD]
+    with pytest.raises(RequestRefused):
+        snapshots().take(made_unix_s(OLD))
+
+
+def test_the_marker_of_release_0_4_0_is_read_and_keeps_its_form(tmp_path):
+    subprocess.run(["touch", "--date=@0", tmp_path / ".hactl-restic"], check=True)
+    markers = BackupMarkers(tmp_path, "restic")
+    assert (markers.unix_s(), BackupMarkers(tmp_path, "offsite").unix_s()) == (0, None)
+    markers.set("", now := int(time.time()))
+    status = (tmp_path / ".hactl-restic").stat()
+    assert (status.st_mtime, status.st_blocks) == (now, 0)
