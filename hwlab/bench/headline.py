@@ -1,7 +1,7 @@
 """The part `headline`: the client pauses of the README, from the same hosts in one run."""
 
 from hwlab.bench.figures import ratio, spread
-from hwlab.bench.local.builds import BUILDS, THIS, MirrorBuild, in_turns
+from hwlab.bench.local.builds import BUILDS, THIS, MirrorBuild, builds_in, in_turns
 from hwlab.bench.local.outages import FAILOVER, LOCAL_MOVE, MOVE, PRIMARY_DIES, SHARED
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import pacemaker, peer
@@ -56,7 +56,7 @@ def table(record: BenchRecord) -> list[str]:
         return [f"| {title} | {cells} | {record.valid_runs(*ours)} |"] * was_run
 
     lines = ["| Client pause | Failover, ms | Ratio | Planned move, ms | Ratio | Valid runs |", "|---" * 6 + "|"]
-    for suffix in (THIS.suffix, VIRTUAL, *(build.suffix for build in BUILDS[1:])):
+    for suffix in (THIS.suffix, VIRTUAL, builds_in(record)[1].suffix):
         for storage, rows in STORAGE.items():
             lines += line(f"hactl on {storage}{suffix}", rows, suffix)
     lines += line("Tuned Pacemaker on a shared LUN", (f"{peer.FAILOVER}: {TUNED}", f"{peer.MOVE}: {TUNED}"))

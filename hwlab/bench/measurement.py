@@ -1,5 +1,6 @@
 """What a part of `hwlab bench` works with, and the record that it leaves."""
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -7,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from hwlab.bench.figures import Figures
+from hwlab.image.package import PREVIOUS_VERSION
 from hwlab.machines.open import open_lab, remove_lab
 from hwlab.machines.protocols import Lab
 from hwlab.paths import LogFunction
@@ -33,6 +35,12 @@ class BenchRecord:
 
     def of(self, row: str, quantity: str = PAUSE) -> Sequence[float]:
         return self.values.get(row, {}).get(quantity, ())
+
+    @property
+    def previous(self) -> str:
+        """The release that this build was compared with. The names of its rows have its version."""
+        named = re.search(r"\b\d+\.\d+\.\d+\b", " ".join([*self.values, *self.attempts]))
+        return named[0] if named else PREVIOUS_VERSION
 
     def valid_runs(self, *rows: str) -> str:
         return f"{sum(len(self.of(row)) for row in rows)} of {sum(self.attempts.get(row, 0) for row in rows)}"

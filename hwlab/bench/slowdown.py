@@ -1,15 +1,11 @@
 """The part `slowdown`: the headline pauses of this build beside those of the last release, in one run."""
 
-from dataclasses import replace
-
 from hwlab.bench.figures import ratio, spread
 from hwlab.bench.headline import STORAGE, measure_pauses
-from hwlab.bench.local.builds import PREVIOUS, THIS, in_turns
+from hwlab.bench.local.builds import BUILDS, builds_in, in_turns
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses.cluster import BenchCluster
-from hwlab.image.package import ensure_commit
 
-RELEASED = replace(PREVIOUS, title="hactl 0.5.0", suffix=", 0.5.0", release=ensure_commit("59c6521f"))
 MOVES = 4
 """A planned move is cheap to repeat, and its pause varies more than that of a failover."""
 
@@ -17,17 +13,18 @@ MOVES = 4
 def measure(measurement: Measurement) -> None:
     with measurement.new_lab("headline") as lab:
         cluster = BenchCluster(lab, measurement)
-        for build in (RELEASED, THIS):
+        for build in reversed(BUILDS):
             build.add_mirror(cluster)
-        for build in in_turns(measurement.runs, (THIS, RELEASED)):
+        for build in in_turns(measurement.runs):
             measure_pauses(cluster, build, build.suffix, MOVES)
 
 
 def table(record: BenchRecord) -> list[str]:
-    lines = [f"| Client pause | This build, ms | {RELEASED.title}, ms | Ratio | Valid runs |", "|---" * 5 + "|"]
+    _, previous = builds_in(record)
+    lines = [f"| Client pause | This build, ms | {previous.title}, ms | Ratio | Valid runs |", "|---" * 5 + "|"]
     for storage, rows in STORAGE.items():
         for event, row in zip(("Failover", "Planned move"), rows, strict=True):
-            ours, released = record.of(row), record.of(row + RELEASED.suffix)
+            ours, released = record.of(row), record.of(row + previous.suffix)
             figures = f"{spread(ours)} | {spread(released)} | {ratio(ours, released)}"
-            lines.append(f"| {event} on {storage} | {figures} | {record.valid_runs(row, row + RELEASED.suffix)} |")
+            lines.append(f"| {event} on {storage} | {figures} | {record.valid_runs(row, row + previous.suffix)} |")
     return lines

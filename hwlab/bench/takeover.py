@@ -6,11 +6,11 @@ import sys
 from collections.abc import Sequence
 
 from hwlab.bench.figures import meter, ratio, spread, whole_hosts
-from hwlab.bench.local.builds import PREVIOUS, THIS, in_turns
+from hwlab.bench.local.builds import PREVIOUS, builds_in, in_turns
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
-from hwlab.image.package import ensure_commit, ensure_oldest, ensure_package
+from hwlab.image.package import ensure_package, ensure_previous
 from hwlab.machines.open import open_lab
 from hwlab.machines.protocols import Lab, Stage
 from hwlab.machines.topology import HostRole
@@ -19,9 +19,7 @@ from hwlab.runner.series import DrillExit, run_drill
 
 KILL = "kill-primary"
 DRILLS = (KILL, "planned-move", "hang-daemon")
-SERVICE_DRILLS = ("nfsd-stopped",)
-"""The last release does not recover from these faults, so it does not play them."""
-FAULT_DRILLS, POLLING_BUILD = ("client-network-down", *SERVICE_DRILLS), "fca23508"
+FAULT_DRILLS = ("client-network-down", "nfsd-stopped")
 UNITS = ("hactld", "hactl-nodewatch", "hactl-metrics")
 IDLE_S = 20
 THIS_BUILD, LAST_RELEASE = BUILDS = "this build", "last release"
@@ -48,7 +46,7 @@ def witness_table(record: BenchRecord) -> list[str]:
 
 
 def measure_service_faults(measurement: Measurement) -> None:
-    for build, release in ((POLLING_BUILD, ensure_commit(POLLING_BUILD)), (THIS_BUILD, ensure_package)):
+    for build, release in ((LAST_RELEASE, ensure_previous), (THIS_BUILD, ensure_package)):
         with measurement.new_lab("clientnet") as lab:
             # The drills take turns, because a fourth stop of one node's nfsd within a minute moves the volume.
             for drill in FAULT_DRILLS * measurement.runs:
@@ -56,9 +54,9 @@ def measure_service_faults(measurement: Measurement) -> None:
 
 
 def service_faults_table(record: BenchRecord) -> list[str]:
-    lines = [f"| Client pause, ms | This build | {POLLING_BUILD} | Ratio | Valid runs |", "|---|---|---|---|---|"]
+    lines = ["| Client pause, ms | This build | Last release | Ratio | Valid runs |", "|---|---|---|---|---|"]
     for drill in FAULT_DRILLS:
-        rows = [f"{drill}: {build}" for build in (THIS_BUILD, POLLING_BUILD)]
+        rows = [f"{drill}: {build}" for build in BUILDS]
         valid = " and ".join(map(record.valid_runs, rows))
         lines.append(f"| `{drill}` | {_compared(*map(record.of, rows))} | {valid} |")
     return lines
@@ -72,9 +70,9 @@ def measure_hang(measurement: Measurement) -> None:
 
 
 def hang_table(record: BenchRecord) -> list[str]:
-    rows = HANG + THIS.suffix, HANG + PREVIOUS.suffix
+    rows = [HANG + build.suffix for build in builds_in(record)]
     return [
-        "| Client pause, ms | This build | 0.4.0 | Ratio | Valid runs |",
+        f"| Client pause, ms | This build | {record.previous} | Ratio | Valid runs |",
         "|---|---|---|---|---|",
         f"| `{HANG}` | {_compared(*map(record.of, rows))} | {record.valid_runs(*rows)} |",
     ]
@@ -85,18 +83,16 @@ def measure_release(measurement: Measurement) -> None:
     given = open_lab(measurement.lab_name)
     with contextlib.nullcontext(given) if given.exists() else measurement.new_lab("default") as lab:
         _measure_build(measurement, THIS_BUILD, lab, LabStage(lab))
-        for drill in SERVICE_DRILLS:
-            play(measurement, f"{drill}: {THIS_BUILD}", drill, LabStage(lab), runs=min(measurement.runs, 3))
-        _measure_build(measurement, LAST_RELEASE, lab, LabStage(lab, ensure_oldest))
+        _measure_build(measurement, LAST_RELEASE, lab, LabStage(lab, ensure_previous))
 
 
 def release_table(record: BenchRecord) -> list[str]:
-    lines = ["| Client pause, ms | This build | 0.1.0 | Ratio | Valid runs |", "|---|---|---|---|---|"]
-    for drill in (*DRILLS, *SERVICE_DRILLS):
+    lines = ["| Client pause, ms | This build | Last release | Ratio | Valid runs |", "|---|---|---|---|---|"]
+    for drill in DRILLS:
         rows = [f"{drill}: {build}" for build in BUILDS]
         if valid := " and ".join(record.valid_runs(row) for row in rows if row in record.attempts):
             lines.append(f"| `{drill}` | {_compared(*map(record.of, rows))} | {valid} |")
-    lines += ["", "| Idle node | This build | 0.1.0 | Ratio |", "|---|---|---|---|"]
+    lines += ["", "| Idle node | This build | Last release | Ratio |", "|---|---|---|---|"]
     for quantity, title in IDLE.items():
         lines.append(f"| {title} | {_compared(*(record.of(f'idle node: {build}', quantity) for build in BUILDS))} |")
     return lines

@@ -30,7 +30,7 @@ _SILENCING = (
     *("stop-node", "reboot", "reboot-and-wait", "shut-down"),
 )
 """Faults after which a node no longer renews the lease of another."""
-_INSTALLING = ("this-release", "previous-release", "oldest-release")
+_INSTALLING = ("this-release", "previous-release")
 """An installation restarts node watch, so it silences a node only while it runs."""
 _OF_DISK = ("fail-disk", "hang-disk", "spoil-disk", "unplug-disk")
 """Faults that take a local disk away. A slow disk still works."""

@@ -15,8 +15,6 @@ HANG_UNREPORTED_MS_MAX = 15_000.0
 """A few hung requests look like slow ones at first."""
 NO_ANSWER = (None, 3, 4)
 """The node did not answer `hactl status --check`, or the command failed because hactld did not."""
-RISK = "its storage fails requirements"
-"""Release 0.2.0 lists an accepted risk among the problems. That line reports no outage."""
 
 
 def stalls_of(history: RunHistory) -> tuple[Stall, ...]:
@@ -97,7 +95,7 @@ def judge_outages(history: RunHistory, judgement: Judgement) -> Iterator[Reason]
 def complaint(check: StatusCheck, volume: str) -> str:
     """The first line below "Wrong:" that names the volume, if the command failed. The table above it does not count."""
     lines = check.output.partition("Wrong:")[2].splitlines() if check.status else []
-    named = re.compile(rf"\s*volume {re.escape(volume)}:(?! {RISK})")
+    named = re.compile(rf"\s*volume {re.escape(volume)}:")
     return next((line.strip() for line in lines if named.match(line)), "")
 
 
@@ -114,18 +112,16 @@ def first_unreported(
     for check in checks:
         if any(0 <= check.submit_ms - at_ms <= HANG_UNREPORTED_MS_MAX for at_ms in hangs_ms):
             continue
-        if complaint(check, volume) or cannot_know(history, check):
+        if complaint(check, volume) or cannot_know(check):
             silent_since_ms.pop(check.node, None)
         elif check.submit_ms - silent_since_ms.setdefault(check.node, check.done_ms) > UNREPORTED_MS_MAX:
             return check
     return None
 
 
-def cannot_know(history: RunHistory, check: StatusCheck) -> bool:
-    """Whether the node gave no status, failed for lack of a quorum, or ran the oldest release."""
-    if check.status in NO_ANSWER or (check.status and "no quorum" in check.output):
-        return True
-    return in_effect(history, check.node, "oldest-release", "this-release", check.submit_ms, check.done_ms)
+def cannot_know(check: StatusCheck) -> bool:
+    """Whether the node gave no status, or failed for lack of a quorum."""
+    return check.status in NO_ANSWER or bool(check.status and "no quorum" in check.output)
 
 
 def excuse_for(history: RunHistory, log: StatusLog, start_ms: float, end_ms: float) -> str:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from hwlab.cluster import host_faults, local_disks, service_faults, stock_hosts
 from hwlab.errors import LabError
-from hwlab.image.package import Release, ensure_oldest, ensure_package, ensure_previous
+from hwlab.image.package import Release, ensure_package, ensure_previous
 from hwlab.machines.protocols import Host, Link, PowerState
 from hwlab.machines.topology import CLIENTS, LAN, MGMT, SAN, HostRole
 
@@ -386,9 +386,6 @@ FAULTS = {
         undo="revive-nodewatch",
     ),
     "revive-nodewatch": FaultKind("undo kill-nodewatch", _script(host_faults.REVIVE_NODEWATCH)),
-    "oldest-release": FaultKind(
-        "install the oldest release that can share a cluster", _install(ensure_oldest), undo="this-release"
-    ),
     "previous-release": FaultKind(
         "install the previous release of hactl", _install(ensure_previous), undo="this-release"
     ),

@@ -7,7 +7,6 @@ a drill. Nothing here knows which driver is below.
 from __future__ import annotations
 
 import json
-import re
 import shlex
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -47,8 +46,7 @@ STATUS_TIMEOUT_S = 120.0
 STATUS_LAG_S = 1.0
 """With the default timing, every node's status shows a fault after this time."""
 DROP_TIMING = r"sed -i '/^\[timing\]$/,/^$/d'"
-"""`hactl init` takes the lab's hosts for virtual machines, but only the topology chooses their timing. The oldest
-release has no `--timing`."""
+"""`hactl init` takes the lab's hosts for virtual machines, but only the topology chooses their timing."""
 
 
 def serve(lab: Lab, log: LogFunction, release: Release = ensure_package) -> None:
@@ -227,11 +225,10 @@ def configure(lab: Lab, nodes: Sequence[Host], log: LogFunction) -> None:
             if host.name in lab.topology.non_voters:
                 nodes[0].command.run(["sed", "-i", f'/^name = "{host.name}"$/a voter = false', CONFIG])
         found[0] = read(nodes[0])
-    # Nodes may differ in their kind of link, for example after one of them ran the oldest release.
-    existing = {(re.sub(rb"(?m)^floating_ip_link.*\n", b"", each[0]), each[1]): each for each in found if each}
+    existing = {each for each in found if each}
     if len(existing) != 1:
         raise LabError("the nodes have different configurations, or none: take the lab down and up again")
-    [(config, key)] = existing.values()
+    [(config, key)] = existing
     configured = {host.name for host, present in zip(nodes, found, strict=True) if present}
 
     def complete(host: Host) -> None:

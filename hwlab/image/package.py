@@ -20,21 +20,8 @@ MODULES = ("fencing", "fs", "hactl", "hwlab", "nodewatch")
 KEPT = 30
 INSTALL_S = 450.0
 """An installation restarts the daemons, and takes about three minutes on a stock host that shares its core."""
-PREVIOUS = "0003a1ad2c806a63e8da7d798fa32535e252746c"
-"""The previous release, 0.4.0. The drill rolling-upgrade starts from it."""
-OLDEST = "8e4190b9c0addc51db083b10cfc4a9f8957712b9"
-"""The oldest release that can share a cluster with this one, as the drill rolling-upgrade-oldest proves."""
-_DOWNGRADE = """[ ! -e /etc/hactl/hactl.toml ] || sed -i '/^floating_ip_link/d' /etc/hactl/hactl.toml
-{install} || exit
-for link in /sys/class/net/hactl[0-9]*; do [ ! -e $link ] || ip link delete ${{link##*/}}; done
-for path in /run/netns/hactl-*; do
-    [ -e $path ] || continue
-    for link in $(ip -n ${{path##*/}} -brief link show type ipvlan | cut -d@ -f1); do
-        ip -n ${{path##*/}} link delete $link
-    done
-done
-"""
-"""The oldest release knows neither the setting nor ipvlan. It replaces the deleted links by macvlan links."""
+PREVIOUS, PREVIOUS_VERSION = "59c6521f9eb783af8594313b7742e5f0542c5062", "0.5.0"
+"""The previous release. The drill rolling-upgrade starts from it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,14 +39,12 @@ class Package:
         log(f"cluster: installing hactl {self.version} on {host.name}")
         # apt only where packages are missing that hactl needs. sync: a drill may take the power away a second later.
         install = "dpkg --install /run/hactl.deb || apt-get --yes --fix-broken install"
-        if OLDEST[:12] in self.version:
-            install = _DOWNGRADE.format(install=install) + "true"
         script = f"cat >/run/hactl.deb && {{ {install}; }} && rm /run/hactl.deb && sync"
         host.command.run(["sh", "-c", script], input=self.file.read_bytes(), timeout_s=INSTALL_S)
 
 
 Release = Callable[[LogFunction], Package]
-"""`ensure_package`, `ensure_previous` or `ensure_oldest`."""
+"""`ensure_package`, `ensure_previous`, or what `ensure_commit` returns."""
 
 
 def ensure_package(log: LogFunction) -> Package:
@@ -86,16 +71,11 @@ def ensure_previous(log: LogFunction) -> Package:
     return _ensure_released(PREVIOUS, log)
 
 
-def ensure_oldest(log: LogFunction) -> Package:
-    """Returns the package of the oldest release that supports a rolling upgrade."""
-    return _ensure_released(OLDEST, log)
-
-
 def ensure_commit(commit: str) -> Release:
     return lambda log: _ensure_released(commit, log)
 
 
-RELEASES: dict[str, Release] = {"this": ensure_package, "previous": ensure_previous, "oldest": ensure_oldest}
+RELEASES: dict[str, Release] = {"this": ensure_package, "previous": ensure_previous}
 
 
 def _ensure_released(commit: str, log: LogFunction) -> Package:

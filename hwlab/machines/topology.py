@@ -327,7 +327,7 @@ def _read(name_or_path: str) -> str:
 def parse(text: str, where: str) -> Topology:
     """Topology from TOML text; TopologyError names `where`, the place in it, and what is wrong."""
     try:
-        topology = structure(Topology, _with_base(_from_first_format(tables(text)), (where,)))
+        topology = structure(Topology, _with_base(tables(text), (where,)))
     except (BadText, DecodeError) as error:
         raise TopologyError(f"{where}: {error}") from error
     if topology.kernel and topology.transport == NVME and topology.driver == UML:
@@ -354,24 +354,6 @@ def _identified(topology: Topology, lun: LunSpec, where: str) -> LunSpec:
     return replace(lun, wwid=f"uuid.{lun.uuid}" if topology.transport == NVME else lio_wwid(lun.serial))
 
 
-def _from_first_format(table: dict[str, Any]) -> dict[str, Any]:
-    """Converts a file of release e040837, which has `[[host]]` and `[[lun]]`. Its clients kept the rights of root."""
-    if "host" not in table or "hosts" in table:
-        return table
-    try:
-        for old, new in (("host", "hosts"), ("lun", "luns")):
-            rows = table.pop(old, [])
-            table[new] = {row.pop("name"): row for row in rows}
-            if len(table[new]) < len(rows):
-                raise DecodeError((old,), "a name is used twice")
-        if volume := table.get("volume"):
-            volume["luns"] = [volume.pop("lun"), *volume.pop("more", [])]
-            volume["clients"] = [f"{network},no_root_squash" for network in volume["clients"]]
-    except (KeyError, TypeError, AttributeError) as error:
-        raise DecodeError((), f"[[host]], [[lun]] or [volume]: missing or wrong: {error}") from error
-    return table
-
-
 def _with_base(table: dict[str, Any], above: tuple[str, ...]) -> dict[str, Any]:
     """The table, merged into that of the topology named as its `base`; `without` names what of that is left out."""
     base, without = table.pop("base", None), table.pop("without", ())
@@ -383,7 +365,7 @@ def _with_base(table: dict[str, Any], above: tuple[str, ...]) -> dict[str, Any]:
     base = str(beside.resolve()) if beside.suffix == ".toml" and beside.is_file() else base
     if base in above[1:]:
         raise DecodeError(("base",), f"{base} is its own base; name another topology, or remove `base`")
-    below = _with_base(_from_first_format(tables(_read(base))), (*above, base))
+    below = _with_base(tables(_read(base)), (*above, base))
     for owner in (below, *(value for value in below.values() if isinstance(value, dict))):
         for name in without:
             owner.pop(name, None)

@@ -174,7 +174,7 @@ class Drill:
     end: ExpectedOutcome
     topology: str = ""
     """The topology that it needs; "" = any with a target, nodes, a client and a volume."""
-    release: Literal["this", "previous", "oldest"] = "this"
+    release: Literal["this", "previous"] = "this"
     """The release that all nodes run when the drill begins."""
     duration_s: float | None = None
     """What `duration` stands for in its steps."""

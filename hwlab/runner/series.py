@@ -21,8 +21,6 @@ from hwlab.runner.evidence import collect
 from hwlab.runner.observers import NotReady
 from hwlab.runner.run import DrillRun
 
-_DOWNGRADES = ("previous-release", "oldest-release")
-
 
 class DrillExit(IntEnum):
     """PRECONDITION: nothing was judged. The others are named as the verdicts."""
@@ -89,7 +87,7 @@ def play_once(drill: Drill, number: int, stage: Stage, log: LogFunction, *, heal
     try:
         if heal:
             stage.heal(log)
-        if any(isinstance(step, FaultStep) and step.fault in _DOWNGRADES for step in drill.step):
+        if any(isinstance(step, FaultStep) and step.fault == "previous-release" for step in drill.step):
             stage.allow_older_releases(log)
         history = DrillRun(stage, drill, f"{number}-{uuid.uuid4().hex[:8]}", log).play()
     except (NotReady, LabError) as error:

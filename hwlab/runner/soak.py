@@ -161,11 +161,9 @@ def draw(
     end: dict[str, Any] = {"server": "any", "recoveries_min": 0}
     if number % ORDER_EVERY:
         possible = kinds(several_paths=several_paths, client_network=client_network, local_disks=local_disks)
-        if snapshots:  # No older release can serve such a volume.
+        if snapshots:  # The previous release cannot serve a volume with adaptive protection.
             possible = {kind: roles for kind, roles in possible.items() if not kind.endswith("-release")}
         chosen = choose(rng, possible, OF_DISK if number % DISK_EVERY == 1 else ())
-        if local_disks:  # The oldest release does not support them, so the manual rules that downgrade out.
-            chosen = [(kind.replace("oldest-release", "previous-release"), role) for kind, role in chosen]
         steps, titles = disturbance(rng, chosen), []
         steps[0]["start"] = True
     else:

@@ -28,7 +28,7 @@ REQUESTS = (
 )
 COMMANDS = (
     *("status", "volume list", "volume show v1", "node list", "node show NODE"),
-    *("history", "history v1", "keys v1", "explain NODE"),
+    *("history", "keys v1", "explain NODE"),
 )
 
 

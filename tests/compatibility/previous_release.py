@@ -1,4 +1,4 @@
-"""Runs the code of release 0.2.0, which is taken from the history of this repository."""
+"""Runs the code of the previous release, which is taken from the history of this repository."""
 
 import io
 import subprocess
@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-COMMIT = "f94137ab"
+from hwlab.image.package import PREVIOUS
 
 
-def unpack(directory, commit=COMMIT):
-    command = ["git", "archive", commit, "fencing", "fs", "hactl", "nodewatch"]
+def unpack(directory):
+    command = ["git", "archive", PREVIOUS, "fencing", "fs", "hactl", "nodewatch"]
     archive = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this checkout lacks the commit {commit}")
+        pytest.skip(f"this checkout lacks the commit {PREVIOUS}")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(directory)

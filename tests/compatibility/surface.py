@@ -1,6 +1,6 @@
 """The public surface of this source tree, as one line per fact. A fact is something that a program may rely on.
 
-`python -m tests.compatibility.surface >tests/compatibility/released/COMMIT.txt` records a release.
+`python -m tests.compatibility.surface >tests/compatibility/released/VERSION.txt` records a release.
 """
 
 import dataclasses
@@ -106,7 +106,6 @@ def surface():
     for name, command in (("hactl", hactl), ("hactl-clerk", clerk), ("hwlab", hwlab)):
         facts.update(command_facts(command, name))
     facts.update(f"exit hactl {code.value} {code.name}" for code in Exit)
-    facts.update(f"label-field {field.name}" for field in dataclasses.fields(label.Label))
     facts.update(f"label-format {number}" for number in range(1, label.FORMAT + 1))
     return facts
 

@@ -1,19 +1,16 @@
-"""Release 0.2.0 reads the votes, epochs and heartbeats of this release, and this release reads what it wrote."""
+"""The previous release reads the votes, epochs and labels of this one, and this release reads what it wrote."""
 
 import json
-import pickle
-from pathlib import Path
 
 import pytest
 
+from fencing import label
 from hactl.volume.record import Records
 from nodewatch.consensus import _reserved_file
 from nodewatch.consensus._stable import FILE
 from nodewatch.consensus.stable import Stable, from_text, to_text
-from nodewatch.wire.heartbeat import OrderKind
 from tests.compatibility import previous_release
-from tests.nodewatch.consensus.test_storing import NOTICED_MS, quiet_cluster, refuse_writes
-from tests.nodewatch.lease.test_last_life import restart, switch_off
+from tests.compatibility.test_stored_data import LABELS, STORED
 
 VOTE_AGAIN = """
 import sys
@@ -32,23 +29,16 @@ records = Records(Path(sys.argv[1]), Path(sys.argv[1]))
 print(records.floor("v1"))
 records.intend("v1", records.floor("v1") + 1)
 """
-READ_HEARTBEAT = """
-import pickle, sys
-from nodewatch.core import receiver
-from nodewatch.core.watch import NodeWatch
-from nodewatch.consensus.stable import Stable
-from nodewatch.transport.admission import Admitted
-from nodewatch.wire.heartbeat import HEARTBEAT, PULSE, START
-config, status, entries, generation = pickle.loads(bytes.fromhex(sys.argv[1]))
-stored = Stable(generation=generation, joined=True)
-watch = NodeWatch(config=config, me=config.nodes[int(sys.argv[2]) - 1], key=bytes(32), stored=stored, now_ms=0)
-state, sender = watch.state, int(sys.argv[3])
-state.sending.beat_seq = 1
-body = START.pack(HEARTBEAT, len(status), 0) + status + bytes(PULSE.size * entries)
-receiver._take_heartbeat(state, state.peers[sender], Admitted(sender, 1, body, HEARTBEAT, 0, False))
-watch.step(receiver.ev.Tick(now_ms=1))
-print(state.peers[sender].takes_part, state.has_state, state.revocation.promises.held)
+READ_LABEL = """
+import sys
+from fencing import errors, label
+try:
+    read = label.newest([bytes.fromhex(sys.argv[1])] * 2).label
+    print(label.encode(read).hex())
+except errors.LabelError as error:
+    print(error.problem.name)
 """
+NEWER_LABEL = STORED / "0.6.0/label-f13.bin"
 
 
 @pytest.fixture(scope="module")
@@ -75,32 +65,13 @@ def test_epochs_survive_downgrades_and_upgrades(old, tmp_path):
         assert records.floor("v1") == epoch + 1
 
 
-def test_a_follower_that_cannot_vote_and_holds_an_old_promise_is_an_ordinary_peer(old):
-    sim = quiet_cluster(3)
-    reader, sender, dead = sim.nodes.values()
-    switch_off(sim, dead)
-    restart(sim, reader)
-    if sender.watch.state.leads:
-        reader, sender = sender, reader
-    refuse_writes(sender)
-    sim.run_until(sim.now + NOTICED_MS)
-    peer = reader.watch.state.peers[sender.number]
-    assert peer.cannot_vote and [order.kind for order in peer.status.orders] == [OrderKind.HELD_SINCE]
-    given = pickle.dumps((sim.config, peer.status_bytes, len(peer.status.entries), reader.stable.generation))
-    assert previous_release.run(old, READ_HEARTBEAT, given.hex(), reader.number, sender.number) == "True True {}"
+@pytest.mark.parametrize("path", [path for path in LABELS if path != NEWER_LABEL], ids=lambda path: path.stem)
+def test_a_label_that_this_release_rewrote_survives_a_downgrade_and_an_upgrade(old, path):
+    ours = label.decode(path.read_bytes())
+    theirs = previous_release.run(old, READ_LABEL, label.encode(ours).hex())
+    assert label.decode(bytes.fromhex(theirs)) == ours
 
 
-READ_LABEL = """
-import sys
-from fencing import errors, label
-try:
-    label.newest([open(sys.argv[1], "rb").read()] * 2)
-except errors.LabelError as error:
-    print(error.problem.name)
-"""
-
-
-@pytest.mark.parametrize("commit", ["f94137ab", "fca23508"])
-def test_an_older_release_refuses_a_volume_with_the_snapshot_layer(tmp_path, commit):
-    sample = Path(__file__).parent / "stored/0.4.0/label-f11.bin"
-    assert previous_release.run(previous_release.unpack(tmp_path, commit), READ_LABEL, sample) == "NEWER_FORMAT"
+def test_the_previous_release_refuses_a_label_with_a_feature_that_it_lacks(old):
+    rewritten = label.encode(label.decode(NEWER_LABEL.read_bytes()))
+    assert previous_release.run(old, READ_LABEL, rewritten.hex()) == "NEWER_FORMAT"

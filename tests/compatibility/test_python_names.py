@@ -1,4 +1,4 @@
-"""A program that imports names from the packages, as the tests of release e040837 did, still works."""
+"""A program that imports the documented names from the packages still works."""
 
 import inspect
 import re
@@ -124,7 +124,7 @@ def test_a_device_is_checked(nodes):
     assert {result.ok for result in results} == {True}
 
 
-def test_the_old_names_of_errors_catch_them():
+def test_the_documented_names_of_errors_catch_them():
     assert (Garbled, OutcomeUnknown) == (InvalidResponse, NotConfirmed)
     assert issubclass(OutcomeUnknown, FsError)
 

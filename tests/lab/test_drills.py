@@ -32,7 +32,6 @@ NAMES = (
     "lock-outages",
     "lock-outages-maintenance",
     "full-root-disk",
-    "rolling-upgrade-oldest",
     "planned-moves",
     "restart-all",
     "target-power-loss",

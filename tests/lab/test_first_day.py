@@ -14,9 +14,8 @@ from pathlib import Path
 import pytest
 
 from hwlab.bench.lun_race import farm
-from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import allow_older_releases
-from hwlab.image.package import ensure_oldest, ensure_package
+from hwlab.image.package import ensure_package, ensure_previous
 from hwlab.machines.guests import key_file
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
@@ -183,18 +182,12 @@ def test_fence_agents_work_beside_hactl(lab: Lab) -> None:
 
 @pytest.mark.long
 def test_another_release_comes_to_one_node_after_the_other_while_a_client_writes(lab: Lab) -> None:
-    """Back to the oldest one, and to this one again."""
-    first, previous = lab.hosts["n1"], ensure_oldest(print)
+    """Back to the previous one, and to this one again."""
+    first, previous = lab.hosts["n1"], ensure_previous(print)
     allow_older_releases(lab, print)
     first.sh("hactl volume set v1 --clients 10.77.1.0/24,no_root_squash", timeout_s=60)  # The client writes as root.
     client = WritingClient(lab.hosts["c1"])
     first.command.put({"/root/previous.deb": previous.file.read_bytes()})
-    inject("oldest-release", lab.hosts["n3"])
-    first.sh("until hactl status --check; do sleep 0.5; done", timeout_s=90)
-    assert "floating_ip_link" in first.sh("! hactl upgrade /root/previous.deb 2>&1")
-    for name in ("n1", "n2"):
-        to_macvlan = "hactl node drain && sed -i /^floating_ip_link/d /etc/hactl/hactl.toml && systemctl restart hactld"
-        lab.hosts[name].sh(f"{to_macvlan} && until hactl status --check; do sleep 0.5; done", timeout_s=180)
     for package in ("previous.deb", "hactl_VERSION_all.deb"):
         print(first.sh(f"hactl upgrade --check && hactl upgrade /root/{package}", timeout_s=500))
         versions = {

@@ -3,21 +3,20 @@
 import pytest
 
 from hwlab.cluster.setup import serve, wait_until
-from hwlab.image.package import ensure_commit, ensure_package
+from hwlab.image.package import ensure_package, ensure_previous
 from hwlab.machines.topology import HostRole
 from tests.lab.labs import fresh_lab
 from tests.lab.test_first_day import prepare
 from tests.lab.test_import import hactl
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
-LAST_OPEN_RELEASE = "59c6521f"
 UPGRADE = "upgrade /root/hactl_VERSION_all.deb"
 
 
 def test_no_node_is_upgraded_until_the_administrator_accepts_that_clients_lose_access():
     with fresh_lab("exports-upgrade", "programs") as lab:
         lab.up(print)
-        serve(lab, print, ensure_commit(LAST_OPEN_RELEASE))
+        serve(lab, print, ensure_previous)
         prepare(lab)
         first, client, nodes = lab.hosts["n1"], lab.hosts["c1"], lab.with_role(HostRole.NODE)
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from fencing.label import FORMAT
 from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import allow_older_releases, status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
@@ -14,8 +13,6 @@ from hwlab.machines.topology import HostRole
 from tests.lab.labs import WritingClient, beside_the_export, locks, served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
-
-CODE = "/usr/lib/hactl"
 
 
 class Volume:
@@ -63,7 +60,7 @@ def volume() -> Iterator[Volume]:
         yield Volume(lab)
 
 
-APART, ON_THE_FILE_SYSTEM = ["hactl-recorder", "export", "lost+found"], ["nfsdcld", ".ha", "export", "lost+found"]
+APART = ["hactl-recorder", "export", "lost+found"]
 
 
 def test_a_lock_survives_moves_and_kills(volume: Volume) -> None:
@@ -77,60 +74,15 @@ def test_a_lock_survives_moves_and_kills(volume: Volume) -> None:
     volume.kill()
 
 
-@pytest.mark.parametrize("release", ["oldest", "previous"])
-def test_a_lock_survives_moves_to_an_earlier_release_and_back(volume: Volume, release: str) -> None:
+def test_a_lock_survives_moves_to_the_previous_release_and_back(volume: Volume) -> None:
     first = volume.server()
     second = next(node for node in volume.nodes if node is not first)
-    inject(f"{release}-release", second)
+    inject("previous-release", second)
     for node in (second, first):
         volume.move(node.name)
         assert volume.recorder() == APART
     inject("this-release", second)
     wait_until_serving(volume.served, volume.nodes)
-
-
-def report_label_format(node: Host, observer: Host, label_format: int) -> None:
-    """Changes the newest label format that the node claims to read, and waits until the observer knows it."""
-    node.sh(f"sed -i 's/label_format=[^,]*,/label_format={label_format},/' {CODE}/hactl/node.py")
-    node.sh("systemctl restart hactld")
-    wait_for_label_format(node, observer, label_format)
-
-
-def wait_for_label_format(node: Host, observer: Host, label_format: int) -> None:
-    def reported() -> bool:
-        return (node.name, label_format) in [(row["name"], row["label_format"]) for row in status([observer])["nodes"]]
-
-    wait_until(reported, f"{node.name} to report label format {label_format}")
-
-
-def test_a_lock_survives_the_import_in_a_failover_and_in_an_adoption(volume: Volume) -> None:
-    """Release 8e4190b serves with nfsdcld, as e040837 did, while some node reports that it reads only old labels."""
-    _, previous, third = sorted(volume.nodes, key=lambda node: node is not volume.server())
-    previous.sh(f"cp -a {CODE} {CODE}.this")
-    inject("oldest-release", previous)
-    previous.sh("sync")
-    report_label_format(third, previous, 2)
-
-    volume.move(previous.name)
-    assert volume.recorder() == ON_THE_FILE_SYSTEM
-    volume.kill()
-    assert volume.recorder() == APART
-
-    wait_for_label_format(third, previous, 2)
-    volume.move(previous.name)
-    assert volume.recorder() == ON_THE_FILE_SYSTEM
-    # Installing the package would move the volume away first.
-    previous.sh(f"mv {CODE} {CODE}.previous && mv {CODE}.this {CODE} && systemctl restart hactld")
-    wait_until(lambda: volume.recorder() == APART, "the import", 30)
-    wait_until_serving(volume.served, volume.nodes)
-    assert volume.server() is previous
-    volume.keeps_its_lock()
-
-    report_label_format(third, previous, FORMAT)
-    inject("this-release", previous)
-    wait_until_serving(volume.served, volume.nodes)
-    volume.kill()
-    assert volume.writer.end()["acknowledged"]
 
 
 def test_no_client_reaches_them(volume: Volume) -> None:

@@ -8,8 +8,7 @@ from itertools import takewhile
 import pytest
 
 from hactl.volume.health.reach import PRIMARY_ROUNDS, ROUND_MS
-from hwlab.cluster.setup import CONFIG, allow_older_releases, install, serve, status, wait_until, wait_until_serving
-from hwlab.image.package import ensure_oldest
+from hwlab.cluster.setup import CONFIG, install, serve, status, wait_until, wait_until_serving
 from hwlab.machines import netns
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import CLIENTS, LAN, HostRole
@@ -280,11 +279,3 @@ class TestDoctorOnAClientNetwork:
             node.sh("ip address delete 10.77.4.60/32 dev lo; ip address delete 10.77.4.112/24 dev lan")
             node.sh("hactl volume set v1 --interface defaults", timeout_s=120)
             wait_until_ready(lab)
-
-    def test_the_result_of_a_node_with_the_oldest_release_is_unknown(self, lab: Lab) -> None:
-        node = lab.hosts["n3" if server(lab).name == "n2" else "n2"]  # n1 runs the new command.
-        allow_older_releases(lab, print)
-        ensure_oldest(print).install(node, print)
-        wait_until_ready(lab)
-        assert doctor(lab) == ALL_OK | {node.name: "unknown link-unknown"}
-        assert "floating_ips" not in json.loads(node.sh("hactl doctor --json", timeout_s=120, check=False))

@@ -1,10 +1,11 @@
 """The builds that take turns on the same hosts. Each has a mirror that it has created itself."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 
+from hwlab.bench.measurement import BenchRecord
 from hwlab.bench.pauses.cluster import BenchCluster
-from hwlab.image.package import Release, ensure_commit, ensure_package
+from hwlab.image.package import PREVIOUS_VERSION, Release, ensure_package, ensure_previous
 from hwlab.machines.topology import SAN
 
 
@@ -26,14 +27,22 @@ class MirrorBuild:
         cluster.add_volume(self.mirror, [], *legs, "--witness", third.name, "--storage-network", network)
 
 
+def _released(version: str) -> MirrorBuild:
+    title, suffix = f"hactl {version}", f", {version}"
+    return MirrorBuild(title=title, suffix=suffix, release=ensure_previous, mirror="previous", disk="/dev/ubdd")
+
+
 THIS = MirrorBuild(title="hactl", suffix="", release=ensure_package, mirror="local", disk="/dev/ubdb")
-PREVIOUS = MirrorBuild(
-    title="hactl 0.4.0", suffix=", 0.4.0", release=ensure_commit("0003a1ad"), mirror="previous", disk="/dev/ubdd"
-)
+PREVIOUS = _released(PREVIOUS_VERSION)
 BUILDS = (THIS, PREVIOUS)
 
 
-def in_turns(runs: int, builds: Sequence[MirrorBuild] = BUILDS) -> Iterator[MirrorBuild]:
+def builds_in(record: BenchRecord) -> tuple[MirrorBuild, MirrorBuild]:
+    """Returns the builds for a table. A record may be older than the previous release."""
+    return THIS, _released(record.previous)
+
+
+def in_turns(runs: int) -> Iterator[MirrorBuild]:
     """Every second run reverses the order. That cancels a steady drift of the machine, and halves the installations."""
     for run in range(runs):
-        yield from reversed(builds) if run % 2 else builds
+        yield from reversed(BUILDS) if run % 2 else BUILDS

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from hwlab.bench import throughput
 from hwlab.bench.figures import spread
-from hwlab.bench.local.builds import BUILDS, MirrorBuild, in_turns
+from hwlab.bench.local.builds import BUILDS, MirrorBuild, builds_in, in_turns
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import events
 from hwlab.bench.pauses.cluster import BenchCluster
@@ -107,7 +107,7 @@ def check_drbd(primary: Host) -> None:
 
 def writes_table(record: BenchRecord) -> list[str]:
     lines = ["| Load | hactl | DRBD | Ratio |", "|---|---|---|---|"]
-    for build in BUILDS:
+    for build in builds_in(record):
         for load, ours in record.values.get(f"{WRITES}{build.suffix}: {throughput.HACTL}", {}).items():
             drbd = record.of(f"{WRITES}{build.suffix}: {throughput.PLAIN}", load)
             cells = (load + build.suffix, spread(ours), spread(drbd), throughput.paired_ratio(ours, drbd))

@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 
 from hwlab.bench.local import drbd
-from hwlab.bench.local.builds import BUILDS
+from hwlab.bench.local.builds import BUILDS, builds_in
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.machines.protocols import Host
@@ -107,7 +107,7 @@ def per_write(before: Mapping[str, int], after: Mapping[str, int], writes: int) 
 
 
 def table(record: BenchRecord) -> list[str]:
-    columns = [*(build.title for build in BUILDS), DRBD]
+    columns = [*(build.title for build in builds_in(record)), DRBD]
     lines = [f"| For each write | {' | '.join(columns)} |", "|---|---|---|---|"]
     for row in (*COUNTS, *CPU.values(), ROUND_TRIPS):
         digits = 0 if row in CPU.values() else 1

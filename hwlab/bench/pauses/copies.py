@@ -1,4 +1,4 @@
-"""The part `copy`: a verified full copy to a new local disk, beside the unverified copy of 0.4.0 on the same hosts."""
+"""The part `copy`: a verified full copy to a new local disk, beside that of the previous release on the same hosts."""
 
 import re
 from functools import partial
@@ -9,11 +9,12 @@ from hwlab.bench.pauses import events
 from hwlab.bench.pauses.cluster import BenchCluster
 from hwlab.cluster import setup
 from hwlab.errors import LabError
-from hwlab.image.package import ensure_commit, ensure_package
+from hwlab.image.package import PREVIOUS_VERSION, ensure_package, ensure_previous
 
-BUILDS = {"0.4.0": ensure_commit("0003a1ad"), "This build": ensure_package}
+THIS_BUILD = "This build"
+BUILDS = {PREVIOUS_VERSION: ensure_previous, THIS_BUILD: ensure_package}
 KERNELS = {"n1": "6.1", "n2": "7.2"}
-"""The primary's kernel matters, because 0.4.0 reads the source twice only on Linux 7."""
+"""The primary's kernel matters, because md copies differently on Linux 7."""
 SPEED, COPY_PAUSE = "MB/s", "pause during the copy, ms"
 VOLUME, DISKS, DISK_BYTES = "v1", ("/dev/ubdb", "/dev/ubdc"), 1 << 30
 _UNLIMITED_MB_S = "1000"
@@ -24,6 +25,7 @@ def measure(measurement: Measurement) -> None:
     """The builds take turns, so that a change in the machine's speed affects both."""
     with measurement.new_lab("copybench") as lab:
         cluster, used = BenchCluster(lab, measurement), dict.fromkeys(KERNELS, 0)
+        setup.allow_older_releases(lab, measurement.log)
         cluster.hactl("volume", "set-mirror", VOLUME, "--copy-mb-s", _UNLIMITED_MB_S)
         for _ in range(measurement.runs):
             for build, release in BUILDS.items():
@@ -60,7 +62,7 @@ def table(record: BenchRecord) -> list[str]:
     head = "| Full copy | Speed, MB/s | Ratio | Pause during the copy, ms | Pause during the command, ms | Valid runs |"
     lines = [head, "|---|---|---|---|---|---|"]
     for primary in KERNELS:
-        for row in (rows := [_row(build, primary) for build in BUILDS]):
+        for row in (rows := [_row(build, primary) for build in (record.previous, THIS_BUILD)]):
             speeds, before = record.of(row, SPEED), record.of(rows[0], SPEED)
             cells = (row, spread(speeds), ratio(speeds, before), spread(record.of(row, COPY_PAUSE)))
             lines.append(f"| {' | '.join(cells)} | {spread(record.of(row))} | {record.valid_runs(row)} |")

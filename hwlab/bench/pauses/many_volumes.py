@@ -1,10 +1,11 @@
-"""The parts `volumes`, `many-local` and `sixty-four`: the cost of many volumes, beside one volume and beside 0.4.0."""
+"""The parts `volumes`, `many-local` and `sixty-four`: the cost of many volumes, beside one volume and a release."""
 
 import json
 import time
 from collections.abc import Sequence
 
 from hwlab.bench.figures import meter, ratio, spread
+from hwlab.bench.local.builds import PREVIOUS, builds_in
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases
 from hwlab.bench.pauses.cases import MANY_VOLUMES, PLAIN, VOLUMES
@@ -19,8 +20,6 @@ from hwlab.machines.topology import SAN
 
 CPU, MEMORY, THREADS, ALL_THREADS = "CPU, %", "resident, MB", "threads of hactld", "threads"
 _FURTHER = THREADS, ALL_THREADS, MEMORY
-BEFORE = ", 0.4.0"
-"""It ends the names of the rows of the previous release."""
 ROLES = {"primary": "server", "backup node": "next"}
 SETTLE_S, IDLE_S, MOST_VOLUMES = 16, 12, 64
 """A volume counts as idle 10 s after its last I/O, and the backup nodes follow within 4 s."""
@@ -36,7 +35,8 @@ def measure_shared(measurement: Measurement) -> None:
         cluster = BenchCluster(lab, measurement)
         # The guests get the machine's cores in turn, so with two cores the other two nodes have one each.
         victim = cluster.nodes[0]
-        for row, count, build in ((PLAIN, 1, ""), (MANY_VOLUMES, VOLUMES, ""), (MANY_VOLUMES, VOLUMES, BEFORE)):
+        many = MANY_VOLUMES, VOLUMES
+        for row, count, build in ((PLAIN, 1, ""), (*many, ""), (*many, PREVIOUS.suffix)):
             names = cases.serve(cluster, count) if not build else _downgrade(measurement, cluster)
             measure_idle(measurement, cluster, names, build, on=victim)
             for _ in range(measurement.runs):
@@ -73,7 +73,7 @@ def measure_local(measurement: Measurement) -> None:
         measurement.log(cluster.hactl("history", "--json"))  # It has the cause of each failover.
         # Creating a volume takes its first epoch, and each takeover one more.
         measurement.add(ADDING, UNORDERED, sum(volume["epoch"] - 1 for volume in cluster.settled().values()) - ordered)
-        measure_idle(measurement, cluster, _downgrade(measurement, cluster), BEFORE, on=primary)
+        measure_idle(measurement, cluster, _downgrade(measurement, cluster), PREVIOUS.suffix, on=primary)
 
 
 def add_mirrors(cluster: BenchCluster) -> list[str]:
@@ -109,17 +109,18 @@ def _read_meter(node: Host) -> dict[str, float]:
 
 
 def table(record: BenchRecord) -> list[str]:
+    released = builds_in(record)[1].suffix
     rows = [
         f"| {role.capitalize()} | {count} | {build.strip(', ') or 'This build'} | {spread(cpu)} | "
-        f"{ratio(cpu, before) if (before := record.of(f'{role}: {count}{BEFORE}', CPU)) else '-'} | "
+        f"{ratio(cpu, before) if (before := record.of(f'{role}: {count}{released}', CPU)) else '-'} | "
         f"{' | '.join(spread(record.of(f'{role}: {count}{build}', other)) for other in _FURTHER)} |"
         for role in ROLES
         for count in (1, VOLUMES, MOST_VOLUMES)
-        for build in ("", BEFORE)
+        for build in ("", released)
         if (cpu := record.of(f"{role}: {count}{build}", CPU))
     ]
     head = "| Node | Idle volumes | Release | CPU, % of a core | Ratio | Threads of hactld | All threads | PSS, MB |"
-    events = PLAIN, MANY_VOLUMES, MANY_VOLUMES + BEFORE
+    events = PLAIN, MANY_VOLUMES, MANY_VOLUMES + released
     blocks = (
         [head, "|---" * 8 + "|", *rows] if rows else [],
         cases.table(record, events, dict.fromkeys(events[1:], PLAIN)) if record.attempts else [],

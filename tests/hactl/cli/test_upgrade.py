@@ -78,10 +78,9 @@ def test_either_a_package_or_check(args: tuple[str, ...]) -> None:
     assert run("upgrade", *args).exit_code == 2
 
 
-@pytest.mark.parametrize("release", ["e040837", "8e4190b"])
-def test_the_status_of_an_older_release_is_understood(release: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_status_of_the_previous_release_is_understood(monkeypatch: pytest.MonkeyPatch) -> None:
     """`upgrade`, `join` and `init --ssh` wait for the status that another build prints."""
-    record = (Path(__file__).parents[2] / f"compatibility/released/{release}.txt").read_text().splitlines()
+    record = (Path(__file__).parents[2] / "compatibility/released/0.5.0.txt").read_text().splitlines()
 
     def known(fields: dict[str, Any], path: str) -> dict[str, Any]:
         return {key: value for key, value in fields.items() if f"json hactl status: {path}.{key}" in record}
@@ -89,8 +88,6 @@ def test_the_status_of_an_older_release_is_understood(release: str, monkeypatch:
     old = known(status(**SERVED), "") | {"added_later": 1}
     for key in ("nodes", "volumes"):
         old[key] = [known(row, f".{key}[]") for row in old[key]]
-    if release == "e040837":
-        old["nodes"][-1]["fenced"] = "barred by a majority"
     host: Any = SimpleNamespace(run=lambda script: json.dumps(old))
     monkeypatch.setattr(over_ssh, "READY_S", 0)
     over_ssh.wait_until_complete(host)

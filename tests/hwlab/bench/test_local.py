@@ -66,5 +66,5 @@ def test_a_failover_is_compared_with_the_shared_lun_of_the_same_build_and_timing
     assert [(cells[0], cells[2]) for cells in rows] == [
         ("| hactl on local disks", "1.50"),
         ("| hactl on local disks, timing `virtual`", "1.10"),
-        ("| hactl on local disks, 0.4.0", "2.00"),
+        ("| hactl on local disks, 0.5.0", "2.00"),
     ]

@@ -18,9 +18,9 @@ RECORD = BenchRecord(
         "idle node: last release": {"resident, MB": [100, 100, 100]},
         "kill-primary: this build": {"stall, ms": [600, 800]},
         "kill-primary: last release": {"stall, ms": [1300, 1400, 1500]},
-        "nfsd-stopped: this build": {"stall, ms": [400]},
+        "hang-daemon: this build": {"stall, ms": [400]},
     },
-    attempts={"kill-primary: this build": 3, "kill-primary: last release": 3, "nfsd-stopped: this build": 1},
+    attempts={"kill-primary: this build": 3, "kill-primary: last release": 3, "hang-daemon: this build": 1},
     details=[],
 )
 
@@ -41,7 +41,7 @@ def test_a_record_replaces_the_table_of_its_part_only() -> None:
     assert (lines[0], lines[-1], page.newest("release"), page.newest("witness")) == ("before", "after", RECORD, None)
     assert [line for line in lines if line.startswith("old")] == ["old witness"]
     assert "| `kill-primary` | 700 (600 to 800) | 1400 (1300 to 1500) | 0.50 | 2 of 3 and 3 of 3 |" in lines
-    assert "| `nfsd-stopped` | 400 (400 to 400) | - | - | 1 of 1 |" in lines
+    assert "| `hang-daemon` | 400 (400 to 400) | - | - | 1 of 1 |" in lines
     assert "| Memory of all hactl processes (PSS), MB | 110 (100 to 120) | 100 (100 to 100) | 1.10 |" in lines
 
 

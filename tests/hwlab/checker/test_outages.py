@@ -44,7 +44,6 @@ def verdicts(checks: list[StatusCheck], stall_s: float = 20, *faults: tuple[str,
         FINE,
         (5, f"{TABLE}Wrong:\n  node n3: unreachable"),
         (5, f"{TABLE}Wrong:\n  volume v10: down"),
-        (5, f"{TABLE}Wrong:\n  volume v1: its storage fails requirements (persistence); for the risk, see the manual"),
         (0, NAMED[1]),
         (1, "Traceback (most recent call last):"),
     ],
@@ -69,11 +68,6 @@ def test_the_client_has_five_seconds_to_resume_after_the_report_ends() -> None:
 @pytest.mark.parametrize("answer", [(None, ""), (4, "hactl: cannot connect"), (5, "Wrong:\n  no quorum: this node")])
 def test_a_node_that_cannot_know_does_not_have_to_name_the_volume(answer: Answer) -> None:
     assert verdicts(answers("n1", answer, 3, 19) + answers("n2", NAMED, 3, 19)) == []
-
-
-def test_a_node_with_the_oldest_release_is_not_judged() -> None:
-    assert verdicts(answers("n1", FINE, 3, 19), 20, ("oldest-release n1", -5)) == []
-    assert verdicts(answers("n1", FINE, 3, 19), 20, ("oldest-release n1", -5), ("this-release n1", -2)) == ["invalid"]
 
 
 def test_packet_loss_excuses_a_stall_only_on_the_path_of_the_client_and_while_it_lasts() -> None:

@@ -103,7 +103,6 @@ def test_all_drills_that_ship_can_be_read() -> None:
         "power-fence",
         "restart-all",
         "rolling-upgrade",
-        "rolling-upgrade-oldest",
         "saturated",
         "silent-controllers",
         "stale-leg",
