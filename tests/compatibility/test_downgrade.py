@@ -1,6 +1,7 @@
 """The previous release reads the votes, epochs and labels of this one, and this release reads what it wrote."""
 
 import json
+import re
 
 import pytest
 
@@ -10,6 +11,7 @@ from nodewatch.consensus import _reserved_file
 from nodewatch.consensus._stable import FILE
 from nodewatch.consensus.stable import Stable, from_text, to_text
 from tests.compatibility import previous_release
+from tests.compatibility.surface import TOP
 from tests.compatibility.test_stored_data import LABELS, STORED
 
 VOTE_AGAIN = """
@@ -75,3 +77,7 @@ def test_a_label_that_this_release_rewrote_survives_a_downgrade_and_an_upgrade(o
 def test_the_previous_release_refuses_a_label_with_a_feature_that_it_lacks(old):
     rewritten = label.encode(label.decode(NEWER_LABEL.read_bytes()))
     assert previous_release.run(old, READ_LABEL, rewritten.hex()) == "NEWER_FORMAT"
+
+
+def test_the_upgrade_command_of_the_previous_release_finds_the_label_format_of_this_package():
+    assert re.findall("(?m)^FORMAT = (.*)", (TOP / "fencing/label.py").read_text()) == [str(label.FORMAT)]

@@ -10,7 +10,7 @@ import pytest
 
 from hwlab.cluster.faults import inject
 from hwlab.cluster.packages import install_packages
-from hwlab.cluster.setup import CLUSTER, allow_older_releases, status, wait_until, wait_until_serving
+from hwlab.cluster.setup import CLUSTER, status, wait_until, wait_until_serving
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import LAN, HostRole
 from tests.lab.labs import history, served_lab, server
@@ -70,7 +70,6 @@ class Inbox:
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with served_lab("notify", "localbus") as made:
-        allow_older_releases(made, print)
         install_packages([made.hosts["c1"]], ["postfix"], tmp_path_factory.mktemp("debs"))
         made.hosts["c1"].sh(POSTFIX, timeout_s=120)
         yield made
@@ -209,22 +208,3 @@ def test_all_hosts_are_rebooted_in_turn(lab, inbox):
         await_health(lab)
     time.sleep(SILENCE_S)
     assert inbox.subjects() == []
-
-
-def test_a_node_with_the_previous_release_neither_sends_nor_disturbs(lab, inbox):
-    n1, n3 = lab.hosts["n1"], lab.hosts["n3"]
-    # Another loss of the same node would count as flapping, so the record of today's messages is deleted first.
-    n1.sh(f"hactl notify off && {set_command(lab)} && hactl node drain n3", timeout_s=120)
-    inject("previous-release", n3)
-    n1.sh("hactl node resume n3", timeout_s=120)
-    await_health(lab)
-    tested = n1.command.run(["hactl", "notify", "test"], timeout_s=90, check=False)
-    assert tested.status == 1 and "n3: mail failed: its hactld is unreachable, or runs a release" in tested.text
-    wait_until(lambda: sorted(inbox.subjects()) == ["test from n1", "test from n2"], "the test messages", every_s=1)
-    inbox.skip()
-    old, inbox.began_s = server(lab), time.monotonic()
-    inject("kill", old)
-    lab.hosts["c1"].sh("echo mixed >/mnt/v1/note && sync", timeout_s=FIRST_S)
-    assert inbox.first()[0].startswith(f"volume v1 failed over from {old.name}")
-    inject("power-on", old)
-    inbox.resolved()

@@ -3,27 +3,38 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 import click
 
-from fencing.label import SINCE, format_of
 from fs.rules.effects import exclusions
 from fs.rules.syntax import table_of
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import FROM_WHEEL, Remote, wait
-from hactl.config.settings import Paths
 from hactl.errors import HaError
 from hactl.protocol.client import call
 from hactl.protocol.rolling import obstacle, order
-from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, GetStatus
 
-EXCLUDES_SINCE = SINCE["handle_generation"]
+OLDEST_RELEASE, OLDEST_LABEL_FORMAT = "0.5.0", 12
+"""The oldest release that can share a cluster with this one. Its package does not state its label format."""
+EXCLUDES_SINCE = 13
 """The releases that read this label format keep the clients of an enclosing export out of a narrower nested one."""
+_CHECK_S = 600.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PackageFacts:
+    version: str
+    label_format: int
+    """The newest format that its release can read."""
+    preinst: str
 
 
 @click.command()
@@ -39,7 +50,7 @@ def upgrade(package: Path | None, check: bool) -> None:
 
     With --check, the exit code is 5 if a node cannot be upgraded now.
 
-    Example: hactl upgrade ./hactl_0.2.0_all.deb
+    Example: hactl upgrade ./hactl_0.6.0_all.deb
     """
     if check == (package is not None):
         fail("give either a PACKAGE or --check", Exit.USAGE)
@@ -49,18 +60,13 @@ def upgrade(package: Path | None, check: bool) -> None:
         _show(state)
         raise click.exceptions.Exit(0)
     here, installed = Remote(os.uname().nodename), False
-    _check_volumes(label_format := _label_format_of(package, here), state)
-    _warn_of_nested_exports(state, label_format)
+    facts = _read_package(package, here)
+    version = facts.version
+    _check_releases(version, state)
+    _check_volumes(facts.label_format, state)
+    _warn_of_nested_exports(state, facts.label_format)
     try:
-        version = here.run(shlex.join(["dpkg-deb", "--field", str(package.resolve()), "Version"])).strip()
-        _check_downgrade(version, order(state))
-        for name in order(state):
-            host = here if name == state.me else Remote(name)
-            if (present := host.look().version).startswith(FROM_WHEEL):
-                raise HaError(f"{name} was installed with pipx; upgrade it as docs/recipes/pipx.md describes")
-            if present == version:
-                click.echo(f"  {name} has hactl {version}")
-                continue
+        for name, host in _hosts_to_upgrade(facts, state, here).items():
             wait(here, partial(obstacle, name=name))
             host.install(package)
             installed = True
@@ -75,25 +81,65 @@ def upgrade(package: Path | None, check: bool) -> None:
     click.echo(f"{ready}.")
 
 
-def _label_format_of(package: Path, here: Remote) -> int:
-    """Returns the newest format that the package can read. Every release states it in the same line."""
-    unpack = shlex.join(["dpkg-deb", "--fsys-tarfile", str(package.resolve())])
-    found = here.run(f"{unpack} | tar -xO --wildcards '*/fencing/label.py' | sed -n 's/^FORMAT = //p'").strip()
-    if not found.isdecimal():
+def _read_package(package: Path, here: Remote) -> PackageFacts:
+    file = shlex.quote(str(package.resolve()))
+    try:
+        shown = here.run(f"dpkg-deb --show --showformat='${{Package}} ${{Version}} ${{Hactl-Label-Format}}' {file}")
+    except HaError as error:
+        fail(f"{error}. Nothing was installed", Exit.USAGE)
+    name, version, *stated = shown.split()
+    if name != "hactl":
         fail(f"{package} is not a package of hactl for servers. Nothing was installed", Exit.USAGE)
-    return int(found)
+    preinst = here.run(f"dpkg-deb --info {file} preinst || true")
+    label_format = int(stated[0]) if stated else OLDEST_LABEL_FORMAT
+    return PackageFacts(version=version, label_format=label_format, preinst=preinst)
 
 
-def _needed_format(volume: VolumeStatus) -> int:
-    """The settings stand in for the label if only older releases see it. Local disks came with `interfaces`."""
-    features = {"thin": volume.snapshot_schedule is not None, "interfaces": volume.hosts or volume.interfaces}
-    by_settings = format_of(volume.address, volume.clients, volume.exports)
-    return max(volume.label_format, by_settings, *(SINCE[name] for name, used in features.items() if used))
+def _is_too_old(version: str) -> bool:
+    """A node that has not reported has no version."""
+
+    def numbers(text: str) -> list[int]:
+        return [int(number) for number in re.findall(r"[0-9]+", text)[:3]]
+
+    return bool(version) and numbers(version) < numbers(OLDEST_RELEASE)
+
+
+def _old_nodes(state: ClusterStatus) -> str:
+    names = ", ".join(node.name for node in state.nodes if _is_too_old(node.version))
+    return names and f"first upgrade {names} to {OLDEST_RELEASE}, by installing that package there with apt"
+
+
+def _check_releases(version: str, state: ClusterStatus) -> None:
+    if _is_too_old(version):
+        fail(
+            f"hactl {version} cannot share a cluster with this release. Downgrade all nodes to {OLDEST_RELEASE} first, "
+            "and then use its `hactl upgrade`. Nothing was installed",
+            Exit.REFUSED,
+        )
+    if step := _old_nodes(state):
+        fail(f"a rolling upgrade must begin at {OLDEST_RELEASE}; {step}. Nothing was installed", Exit.REFUSED)
+
+
+def _hosts_to_upgrade(package: PackageFacts, state: ClusterStatus, here: Remote) -> dict[str, Remote]:
+    """Lets the package check every node, because it would otherwise refuse one in the middle of the upgrade."""
+    hosts = {}
+    for name in order(state):
+        host = here if name == state.me else Remote(name)
+        if (present := host.look().version).startswith(FROM_WHEEL):
+            raise HaError(f"{name} was installed with pipx; upgrade it as docs/recipes/pipx.md describes")
+        if present == package.version:
+            click.echo(f"  {name} has hactl {present}")
+            continue
+        check = shlex.join(["sh", "-c", package.preinst, "preinst", "check", present])
+        if present and (refusal := host.run(f"{check} 2>&1 || true", timeout_s=_CHECK_S).strip()):
+            fail(f"{name}: {refusal}. Nothing was installed", Exit.REFUSED)
+        hosts[name] = host
+    return hosts
 
 
 def _check_volumes(label_format: int, state: ClusterStatus) -> None:
     """The first node would otherwise stop being a backup node, before the command notices it."""
-    if unfit := [volume.name for volume in state.volumes if _needed_format(volume) > label_format]:
+    if unfit := [volume.name for volume in state.volumes if volume.label_format > label_format]:
         fail(
             f"the release in this package cannot serve {', '.join(unfit)} because of features that came later. "
             "Nothing was installed; see docs/manual/upgrade.md#downgrade",
@@ -102,7 +148,7 @@ def _check_volumes(label_format: int, state: ClusterStatus) -> None:
 
 
 def _warn_of_nested_exports(state: ClusterStatus, label_format: int = EXCLUDES_SINCE) -> None:
-    """The package's preinst does this for the command of an older release."""
+    """The package's preinst does this for the command of 0.5.0."""
     excludes = label_format >= EXCLUDES_SINCE
     if all((node.label_format >= EXCLUDES_SINCE) == excludes for node in state.nodes if node.label_format):
         return
@@ -112,22 +158,10 @@ def _warn_of_nested_exports(state: ClusterStatus, label_format: int = EXCLUDES_S
             click.echo(f"warning: volume {volume.name}: {what}", err=True)
 
 
-def _check_downgrade(version: str, names: list[str]) -> None:
-    """Release 0.1.0 does not start with a setting that it does not know."""
-    if not version.startswith("0.1."):
-        return
-    count = f"grep --count -E '^[[:space:]]*(floating_ip_link|storage_pause_s)' {Paths.config} || true"
-    if unfit := [name for name in names if Remote(name).run(count).strip() != "0"]:
-        fail(
-            f"hactl {version} cannot read floating_ip_link or storage_pause_s in hactl.toml of {', '.join(unfit)}. "
-            "Nothing was installed; see docs/manual/upgrade.md#downgrade",
-            Exit.REFUSED,
-        )
-
-
 def _show(state: ClusterStatus) -> None:
+    old = _old_nodes(state)
     rows = [
-        {"node": node.name, "release": node.version, "could_be_upgraded": obstacle(state, node.name) or "yes"}
+        {"node": node.name, "release": node.version, "could_be_upgraded": old or obstacle(state, node.name) or "yes"}
         for node in state.nodes
     ]
     click.echo(render.table("node release could_be_upgraded", rows))

@@ -94,20 +94,6 @@ def test_the_status_of_the_previous_release_is_understood(monkeypatch: pytest.Mo
     assert obstacle(decode(ClusterStatus, old), "n1") == ""
 
 
-@pytest.mark.parametrize(("version", "setting", "installs"), [("0.1.0", 1, 0), ("0.1.0", 0, 3), ("0.2.0", 1, 3)])
-def test_a_release_that_cannot_read_the_configuration_is_not_installed(
-    daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch, version: str, setting: int, installs: int
-) -> None:
-    daemon["status"] = {"ok": True, "result": encode(WELL)}
-    host = Mock(run=lambda script: version if "Version" in script else "6" if "FORMAT" in script else f"{setting}\n")
-    host.look().version = "0.1.0+1"
-    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
-    monkeypatch.setattr("hactl.cli.hosts.upgrade.wait", Mock())
-    done = run("upgrade", __file__)
-    assert host.install.call_count == installs
-    assert (done.exit_code != 0) == ("floating_ip_link" in done.output) == (not installs)
-
-
 def with_standby(*names: str, drained: bool = True, **nodes: MemberFacts) -> ClusterStatus:
     members = {**SERVED, **nodes}
     for name in names:
@@ -123,13 +109,6 @@ def test_a_drained_node_does_not_stop_the_upgrade_of_the_others() -> None:
     assert obstacle(without_disks, "n1") == ""
 
 
-def test_a_drained_node_in_the_status_of_an_older_release_does_not_stop_it_either() -> None:
-    old = encode(with_standby("n3"))
-    for row in old["nodes"]:
-        del row["standby"]
-    assert obstacle(decode(ClusterStatus, old), "n1") == ""
-
-
 def test_a_volume_still_needs_a_node_that_is_not_drained() -> None:
     assert obstacle(with_standby("n2", "n3"), "n1") == "no other node could take v1"
 
@@ -143,47 +122,70 @@ def test_a_local_drain_may_be_a_shutdown_and_stops_the_upgrade() -> None:
     assert "run `hactl node drain n3`" in obstacle(with_standby("n3", drained=False), "n2")
 
 
-def test_all_nodes_are_upgraded_and_a_drained_one_is_not_resumed(
-    daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The daemon answers no request but `status`."""
-    shown = encode(replace(with_standby("n3"), maintenance=MaintenanceStatus(by="root", left_s=None)))
-    daemon["status"] = {"ok": True, "result": shown}
-    host = Mock(run=lambda script: "0.3.0" if "Version" in script else "9" if "FORMAT" in script else json.dumps(shown))
-    host.look().version = "0.2.0"
-    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
+def build_package(folder, version="0.6.0", name="hactl", label_format=13, preinst="true"):
+    if not shutil.which("dpkg-deb"):
+        pytest.skip("it needs dpkg-deb")
+    control = f"Package: {name}\nVersion: {version}\nArchitecture: all\nMaintainer: none\nDescription: test\n"
+    (scripts := folder / "tree/DEBIAN").mkdir(parents=True)
+    (scripts / "control").write_text(control + (f"Hactl-Label-Format: {label_format}\n" if label_format else ""))
+    (scripts / "preinst").write_text(f"#!/bin/sh\n{preinst}\n")
+    (scripts / "preinst").chmod(0o755)
+    subprocess.run(["dpkg-deb", "--build", folder / "tree", folder / "a b.deb"], check=True, capture_output=True)
+    return str(folder / "a b.deb")
+
+
+@pytest.fixture
+def host(daemon, monkeypatch):
+    """It stands for every node, runs their scripts here, and installs nothing. The daemon answers only `status`."""
+    daemon["status"] = {"ok": True, "result": encode(WELL)}
+    run_here = over_ssh.Remote(os.uname().nodename).run
+
+    def run_script(script, **options):
+        return json.dumps(daemon["status"]["result"]) if script == over_ssh.STATUS else run_here(script, **options)
+
+    made = Mock(run=run_script)
+    made.look().version = "0.5.0+1"
+    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: made)
     monkeypatch.setattr(over_ssh, "READY_S", 0)
-    done = run("upgrade", __file__)
+    return made
+
+
+def test_all_nodes_are_upgraded_and_a_drained_one_is_not_resumed(daemon, host, tmp_path):
+    daemon["status"]["result"] = encode(replace(with_standby("n3"), maintenance=MaintenanceStatus(by="a", left_s=None)))
+    done = run("upgrade", build_package(tmp_path))
     assert (done.exit_code, host.install.call_count) == (0, 3)
     assert done.output.endswith("All nodes are ready or still drained (n3).\n")
 
 
-@pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="it needs dpkg-deb")
 @pytest.mark.parametrize(
-    ("reads", "volume_has", "code"),
+    ("package", "needed", "code", "said"),
     [
-        (9, {"label_format": 11}, 1),
-        (11, {"label_format": 11}, 0),
-        (9, {"snapshot_schedule": ""}, 1),
-        (8, {"label_format": 6, "hosts": {"a": "n1"}}, 1),
-        (None, {}, 2),
+        ({}, 13, 0, "All nodes are ready"),
+        ({}, 14, 1, "cannot serve v1"),
+        ({"version": "0.5.0+2", "label_format": None}, 12, 0, "All nodes are ready"),
+        ({"version": "0.5.0+2", "label_format": None}, 13, 1, "cannot serve v1"),
+        ({"version": "0.4.1+2", "label_format": None}, 12, 1, "Downgrade all nodes to 0.5.0 first"),
+        ({"version": "0.10.0"}, 12, 0, "All nodes are ready"),
+        ({"name": "hactl-clerk"}, 12, 2, "not a package of hactl for servers"),
+        ({"preinst": 'echo "no $1 from $2" >&2; exit 1'}, 12, 1, "no check from 0.5.0+1. Nothing was installed"),
     ],
 )
-def test_a_package_that_cannot_serve_a_volume_is_not_installed(daemon, monkeypatch, tmp_path, reads, volume_has, code):
-    control = "Package: hactl\nVersion: 0.3.0\nArchitecture: all\nMaintainer: none\nDescription: test\n"
-    module = f"usr/lib/hactl/{'fencing' if reads else 'other'}/label.py"
-    for name, text in (("DEBIAN/control", control), (module, f"MAGIC = 1\nFORMAT = {reads}\n")):
-        (tmp_path / "tree" / name).parent.mkdir(parents=True)
-        (tmp_path / "tree" / name).write_text(text)
-    subprocess.run(["dpkg-deb", "--build", tmp_path / "tree", tmp_path / "a b.deb"], check=True, capture_output=True)
-    state = encode(WELL)
-    daemon["status"] = {"ok": True, "result": {**state, "volumes": [state["volumes"][0] | volume_has]}}
-    host = Mock(run=over_ssh.Remote(os.uname().nodename).run)
-    host.look().version = "0.5.0"
-    monkeypatch.setattr("hactl.cli.hosts.upgrade.Remote", lambda name: host)
-    monkeypatch.setattr("hactl.cli.hosts.upgrade.wait", Mock())
-    done = run("upgrade", str(tmp_path / "a b.deb"))
-    assert (done.exit_code, host.install.called) == (code, not code), done.output
+def test_only_a_package_that_fits_is_installed(daemon, host, tmp_path, package, needed, code, said):
+    daemon["status"]["result"]["volumes"][0]["label_format"] = needed
+    done = run("upgrade", build_package(tmp_path, **package))
+    assert (done.exit_code, host.install.called, said in done.output) == (code, not code, True), done.output
+
+
+def test_a_file_that_is_no_package_is_refused(host):
+    assert (run("upgrade", __file__).exit_code, host.install.called) == (2, False)
+
+
+def test_a_rolling_upgrade_does_not_begin_below_0_5_0(daemon, host, tmp_path):
+    daemon["status"]["result"]["nodes"][1]["version"] = "0.4.1"
+    for words, code in ((build_package(tmp_path), 1), ("--check", 5)):
+        done = run("upgrade", words)
+        assert (done.exit_code, "first upgrade n2 to 0.5.0" in done.output) == (code, True)
+    assert not host.install.called
 
 
 def test_the_status_has_the_label_format_although_an_older_node_reports_none():
@@ -223,18 +225,60 @@ def test_the_nested_exports_that_an_upgrade_closes_are_named(daemon, formats, na
 def test_the_package_is_not_installed_on_the_first_node_until_that_is_accepted(
     daemon, tmp_path, formats, accepted, named
 ):
-    """`systemctl` and the installed `hactl` are stand-ins."""
-    (tmp_path / "status").write_text(json.dumps(with_nested_exports(daemon, formats)))
-    (tmp_path / "export").write_text(run("export", "list", "--json").output)
-    for tool, body in (("systemctl", "echo --timeout 60"), ("hactl", f'cat "{tmp_path}/$1"')):
-        (tmp_path / tool).write_text(f"#!/bin/sh\n{body}\n")
-        (tmp_path / tool).chmod(0o755)
+    answers = {"status": with_nested_exports(daemon, formats)}
+    answers["export list"] = json.loads(run("export", "list", "--json").output)
     if accepted:
         (tmp_path / "hactl-nested-exports-accepted").touch()
+    assert set(re.findall(r"v1:([\w/]+)", refusal_of_the_package(tmp_path, answers))) == named
+
+
+def refusal_of_the_package(folder, answers, installed="0.5.0+1", running=True):
+    """Runs preinst with stand-ins for `systemctl` and the installed `hactl`. `folder` replaces /run and /etc/hactl."""
+    for words, answer in answers.items():
+        (folder / f"{words} --json").write_text(json.dumps(answer))
+    for tool, body in (("systemctl", f"echo {'active' if running else 'inactive'}"), ("hactl", f'cat "{folder}/$*"')):
+        (folder / tool).write_text(f"#!/bin/sh\n{body}\n")
+        (folder / tool).chmod(0o755)
     script = (Path(__file__).parents[3] / "deploy/debian/hactl.preinst").read_text()
-    script = script.replace("/run/systemd/system", "/").replace("/run/", f"{tmp_path}/")
-    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    done = subprocess.run(
-        ["sh", "-c", script, "", "upgrade"], env=environment, capture_output=True, text=True, check=False
-    )
-    assert (done.returncode, set(re.findall(r"v1:([\w/]+)", done.stderr))) == (bool(named), named)
+    script = script.replace("/run/", f"{folder}/").replace("/etc/hactl/", f"{folder}/")
+    argv, environment = ["sh", "-c", script, "", "upgrade", installed], {"PATH": f"{folder}:{os.environ['PATH']}"}
+    done = subprocess.run(argv, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.partition(",")[0]) in ((0, ""), (1, "hactl was not upgraded")), done.stderr
+    return done.stderr
+
+
+def test_the_package_refuses_a_rolling_upgrade_from_below_0_5_0(tmp_path):
+    step, shown = "Upgrade all nodes to 0.5.0 first", encode(WELL)
+    assert step in refusal_of_the_package(tmp_path, {}, "0.4.1+1")
+    assert refusal_of_the_package(tmp_path, {}, "0.4.1+1", running=False) == ""
+    assert refusal_of_the_package(tmp_path, {"status": shown}) == ""
+    shown["nodes"][2]["version"] = "0.4.0"
+    assert f"on n3. {step}" in refusal_of_the_package(tmp_path, {"status": shown})
+
+
+RESTIC, OFFSITE = "RESTIC_REPOSITORY=/backup\n", "TARGET_HOSTS='a b'\n"
+SET_RESTIC, SET_OFFSITE = "hactl volume backup set-restic v1 --env-file", "hactl volume backup set-offsite v1 HOST"
+
+
+@pytest.mark.parametrize(
+    ("files", "stored", "step"),
+    [
+        pytest.param({"v1": RESTIC}, {}, SET_RESTIC, id="no timer and no run so far"),
+        pytest.param({"v1": " export RESTIC_REPOSITORY_FILE=/a"}, {}, SET_RESTIC, id="another spelling"),
+        pytest.param({}, {"restic": None}, SET_RESTIC, id="it has run from a file on another node"),
+        pytest.param({"v1": RESTIC + OFFSITE}, {"restic": "/backup"}, SET_OFFSITE, id="one of two was moved"),
+        pytest.param({"v1": RESTIC + OFFSITE}, {"restic": "/backup", "offsite": "a b"}, None, id="both were moved"),
+        pytest.param({"v1": f"#{RESTIC}", "v1.old": RESTIC, "gone": RESTIC}, {}, None, id="leftovers"),
+        pytest.param({"v1": RESTIC}, None, SET_RESTIC, id="hactld does not answer"),
+        pytest.param({}, None, None, id="hactld does not answer, and there is no file"),
+    ],
+)
+def test_the_package_is_not_installed_while_a_backup_depends_on_a_file(tmp_path, files, stored, step):
+    (tmp_path / "backup").mkdir()
+    for name, text in files.items():
+        (tmp_path / "backup" / name).write_text(text)
+    rows = [{"kind": kind, "destination": destination} for kind, destination in (stored or {}).items()]
+    answers = {} if stored is None else {"status": encode(WELL), "volume backup show v1": rows}
+    refusal = refusal_of_the_package(tmp_path, answers)
+    assert step in refusal if step else refusal == ""
+    assert refusal_of_the_package(tmp_path, answers, installed="0.6.0+1") == ""
