@@ -7,24 +7,19 @@ A volume on several LUNs has a label on each. All of them name the whole set (`w
 which member it is. So a LUN that is a copy of another one, that got another identity or that lost some of its bytes is
 found out before anything is written to any of them.
 
-Format 1 has no `member`, `sizes`, `stack` and `risk`. Before format 3 there are `clients`, all of them networks without
-options, and one address. Before format 4 there are no `records_apart` and `first_name`. Before format 5 there are no
-`weight`, `threads`, `snapshots`, `joining`, `leaving` and `loose`, two addresses are in one network, and no client
-needs TLS. Format 6 is that of mirrors. A label is written in the lowest format that holds it, so that an older hactl on
-another node can still read it.
+Labels of every format are read, and the fields that theirs lacks get the defaults. A label is written in the format of
+the previous release unless it uses something new, because a node that is not upgraded yet refuses a newer one.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import re
 import struct
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum
 from functools import lru_cache
-from ipaddress import ip_interface
 from typing import Any, NoReturn
 
 from fencing.errors import FencingError, LabelError, LabelProblem
@@ -33,20 +28,20 @@ from fencing.model import EPOCH_MAX, Identity
 
 BLOCK_BYTES = 4096
 LABEL_BYTES_MAX = 16384
-"""The size of a copy at most: room for the names of 128 LUNs. Format 1 has one block."""
+"""The size of a copy at most: room for the names of 128 LUNs."""
 COPIES = 2
 MEMBERS_MAX = 128
 MAGIC = b"HACTL-LABEL\r\n\x1a\n\x00"
 FORMAT = 13
+"""`hactl upgrade` of 0.5.0 looks for this line in a package."""
+PREVIOUS_FORMAT = 12
 
 # magic, format version, bytes of JSON, round; then the checksum of this header and the JSON
 _HEADER = struct.Struct("<16sIIQ")
 _SUM_BYTES = 32
 PAYLOAD_OFFSET = _HEADER.size + _SUM_BYTES
-PAYLOAD_BYTES_MAX = {
-    version: (BLOCK_BYTES if version == 1 else LABEL_BYTES_MAX) - PAYLOAD_OFFSET for version in range(1, FORMAT + 1)
-}
-SINCE = {
+PAYLOAD_BYTES_MAX = LABEL_BYTES_MAX - PAYLOAD_OFFSET
+_ADDED_IN = {
     "member": 2,
     "sizes": 2,
     "stack": 2,
@@ -86,13 +81,12 @@ SINCE = {
 """The format that first has a field, of those that format 1 lacks."""
 NO_MEMBER = -1
 UNPROTECTED = -1
-"""The `protect_days` of a volume that a release without protected snapshots may still serve. It acts as 0."""
-ADAPTIVE, ADAPTIVE_FORMAT = -2, 13
+"""The `protect_days` of a volume that has never had this setting. It acts as 0."""
+ADAPTIVE, _ADAPTIVE_FORMAT = -2, 13
 """The `protect_days` of a volume whose snapshots adapt to its space, and the format that it needs."""
 RESTORED = 2**64 - 1
 """The `round` of a LUN that is known to have older data than the others."""
 THREADS = 8
-"""Of each volume, before format 5."""
 MIRROR = "mirror"
 """The stack whose owner needs a majority of its LUNs, not all of them."""
 ADOPTED = "adopted"
@@ -162,7 +156,7 @@ class Label(VolumeSettings):
     recorded), `member` which of them carries this label (NO_MEMBER: not recorded).
     `records_apart`: hactl's records of the clients are beside the label, not on the file system that clients reach.
     `first_name`: of a renamed volume. NFS clients go on knowing its server by that.
-    `snapshots`: it has some. An older hactl could take it, and not release it again.
+    `snapshots`: LVM has classic snapshots of it.
     While LUNs are added or replaced (`acquisition/set_change.py`): `joining` are those of `wwids` that get data,
     `leaving` those that give theirs away, `loose` others that still have to be made ordinary disks.
     Of each LUN of a mirror: `states`, `seen` (a `seq` that it is known to have had) and `sites`. `data_bytes` is the
@@ -171,8 +165,8 @@ class Label(VolumeSettings):
     An adopted file system `fs_uuid` lies on the LUNs `data_wwids`, where `data_map` says; `wwids` is then the label's
     LUN alone. `scope` is the old server's name, and `old_lease_s` its NFS lease until the first grace period has ended.
     `drained` is an epoch whose owner has finished writing, on storage that cannot abort (`acquisition/in_flight.py`).
-    `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, where older releases
-    ignore it, and may differ between the LUNs of a volume.
+    `round` shows a LUN that was restored (`acquisition/restored.py`). It is stored in the header, and may differ
+    between the LUNs of a volume.
     """
 
     cluster_uuid: str
@@ -235,19 +229,8 @@ class Label(VolumeSettings):
 
     @property
     def format(self) -> int:
-        """The lowest version that can hold all of this."""
-        if self.protect_days == ADAPTIVE:
-            return ADAPTIVE_FORMAT
-        if used := [SINCE[name] for name, default in _DEFAULTS_FROM_8.items() if getattr(self, name) != default]:
-            return max(*used, format_of("", (), self.exports))
-        least = format_of(self.address, self.clients)
-        if self.stack == MIRROR or least > 6:
-            return max(least, 6)
-        if (self.weight, self.threads) != (1, THREADS) or self.snapshots or self.luns_changing or least == 5:
-            return 5
-        if self.records_apart or self.first_name:
-            return 4
-        return max(least, 2 if self.sizes or self.stack or self.risk or self.member != NO_MEMBER else 1)
+        """The format in which it is written."""
+        return max(_lowest_format(self), PREVIOUS_FORMAT)
 
     @property
     def luns_changing(self) -> bool:
@@ -273,36 +256,15 @@ class Label(VolumeSettings):
 
     def on(self, wwid: str) -> Label:
         """The same label as that LUN of the set carries it. ValueError if it is not in the set."""
-        member = self.wwids.index(wwid)
-        return self if self.format == 1 else replace(self, member=member)
+        return replace(self, member=self.wwids.index(wwid))
 
 
-_DEFAULTS_FROM_8 = {each.name: each.default for each in fields(Label) if SINCE.get(each.name, 1) >= 8}
-_RULE_OF_7 = re.compile(
-    r"([0-9.]+|[0-9a-fA-F.]*:[^,]*)(/[0-9.]+)?"
-    r"(,(ro|root_squash|sec=(sys|krb5[ip]?)|xprtsec=tls|manage_gids|async_holes|no_dormancy))*"
-)
-"""An address or a network, with the options that format 7 has."""
+_DEFAULTS = {each.name: each.default for each in fields(Label)}
 
 
-@lru_cache
-def _count_networks(address: str) -> int:
-    return len({ip_interface(each).network for each in address.split(",") if each})
-
-
-def format_of(address: str, clients: Sequence[str], exports: Sequence[str] = ()) -> int:
-    """The lowest version whose readers know what these mean."""
-    if any(",snapshots=" in line for line in exports):
-        return 12
-    if any(",quota=" in line for line in exports):
-        return 11
-    if exports or not all(map(_RULE_OF_7.fullmatch, clients)):
-        return 8
-    if any({"async_holes", "no_dormancy"} & set(each.split(",")) for each in clients):
-        return 7
-    if _count_networks(address) > 1 or any("xprtsec=" in each for each in clients):
-        return 5
-    return 3 if not clients or any("," in each for each in (address, *clients)) else 1
+def _lowest_format(label: Label) -> int:
+    used = [added for name, added in _ADDED_IN.items() if getattr(label, name) != _DEFAULTS[name]]
+    return max([2, *used, *[_ADAPTIVE_FORMAT] * (label.protect_days == ADAPTIVE)])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -344,9 +306,11 @@ class Disk:
 def encode(label: Label) -> bytes:
     """One copy, whole blocks. LabelError (TOO_LONG) if the lists do not fit."""
     version = label.format
-    payload = to_json(label).encode()
-    if len(payload) > PAYLOAD_BYTES_MAX[version]:
-        what = f"the label needs {len(payload)} bytes, but only {PAYLOAD_BYTES_MAX[version]} fit"
+    if len(payload := _to_json(label, version).encode()) > PAYLOAD_BYTES_MAX:
+        # Early releases could fill a label so far that the fields of a newer format have no room.
+        payload = _to_json(label, version := _lowest_format(label)).encode()
+    if len(payload) > PAYLOAD_BYTES_MAX:
+        what = f"the label needs {len(payload)} bytes, but only {PAYLOAD_BYTES_MAX} fit"
         raise LabelError(what, device=f"volume {label.volume}", problem=LabelProblem.TOO_LONG)
     header = _HEADER.pack(MAGIC, version, len(payload), label.round)
     checksum = hashlib.sha256(header + payload).digest()
@@ -359,7 +323,10 @@ def encode(label: Label) -> bytes:
 
 def to_json(label: Label) -> str:
     """`from_json` gives the label back."""
-    version = label.format
+    return _to_json(label, label.format)
+
+
+def _to_json(label: Label, version: int) -> str:
     members = {name: getattr(label, name) for name in _fields_of(version)} | {"format": version}
     return json.dumps(members, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
 
@@ -369,8 +336,8 @@ def bytes_needed(head: bytes) -> int:
     if not head.startswith(MAGIC) or len(head) < PAYLOAD_OFFSET:
         return BLOCK_BYTES
     _, version, length, _ = _HEADER.unpack_from(head)
-    end = PAYLOAD_OFFSET + min(length, PAYLOAD_BYTES_MAX.get(version, 0))
-    if version >= SINCE["states"] and end + annexes.HEADER.size > len(head):
+    end = PAYLOAD_OFFSET + (min(length, PAYLOAD_BYTES_MAX) if version <= FORMAT else 0)
+    if version >= _ADDED_IN["states"] and end + annexes.HEADER.size > len(head):
         return LABEL_BYTES_MAX
     return min(_whole_blocks(end + annexes.stored_bytes(head[end:])), LABEL_BYTES_MAX)
 
@@ -396,7 +363,7 @@ def decode(block: bytes, *, device: str = "label") -> Label | None:
         what = f"the label has format {version}, but this hactl supports only formats up to {FORMAT}"
         raise LabelError(what, device=device, problem=LabelProblem.NEWER_FORMAT)
     payload = block[PAYLOAD_OFFSET : PAYLOAD_OFFSET + length]
-    if length > PAYLOAD_BYTES_MAX[version] or len(payload) < length:
+    if length > PAYLOAD_BYTES_MAX or len(payload) < length:
         return _damaged(device, f"its length field is invalid ({length} bytes)")
     if hashlib.sha256(block[: _HEADER.size] + payload).digest() != block[_HEADER.size : PAYLOAD_OFFSET]:
         return _damaged(device, "its checksum does not match")
@@ -549,7 +516,7 @@ def _names(wwids: Iterable[str]) -> str:
 @lru_cache(maxsize=FORMAT)
 def _fields_of(version: int) -> Mapping[str, object]:
     """Name -> type of each field, without `format`, the header's `round` and the annex."""
-    return {each.name: each.type for each in fields(Label) if each.compare and SINCE.get(each.name, 1) <= version}
+    return {each.name: each.type for each in fields(Label) if each.compare and _ADDED_IN.get(each.name, 1) <= version}
 
 
 def from_json(payload: str | bytes, version: int | None = None) -> Label:

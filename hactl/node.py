@@ -30,6 +30,7 @@ from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, 
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
 from hactl.cluster.placement.succession import FREE_RELIEFS, Responsiveness
+from hactl.cluster.releases import Releases
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
 from hactl.config.local_disks import LocalDisk
@@ -78,6 +79,7 @@ class Node:
     history: History
     replica: HistoryReplica
     members: MemberReports
+    releases: Releases
     updates: Updates
     freshness: Freshness
     fencer: Fencer
@@ -163,6 +165,7 @@ class Node:
                 self.replica.heard(sender, message.history)
                 self.directives.learn(message.directives or {})
                 if node is not None and self.members.add(sender, node.generation, message):
+                    self.releases.note(sender, message.version)
                     self.local_disks.on_report(sender, message)
                     self.note_stopping(sender, message.stopping)
             case Assign():
@@ -351,7 +354,7 @@ class Node:
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
             kept_secrets=self.local_disks.kept_secrets,
-            relieves=self.view.reliefs is not None,
+            relieves=True,
             slow=self._is_slow(),
             problems=self._problems,
         )
@@ -421,8 +424,8 @@ class Node:
         held = (volume for volume in volumes if volume.runtime.machine.phase is not VolumePhase.STANDBY)
         return [volume.storage.disk.label or volume.label for volume in held]
 
-    def all_read_labels(self, format: int) -> bool | None:
-        return self.members.read_labels(self.view.nodes.keys() - self.config.votes_only, format)
+    def other_releases(self) -> dict[str, str]:
+        return self.releases.differing(self.view.nodes.keys() - self.config.votes_only)
 
     def other_links(self, volume: str) -> dict[str, messages.ClientLinkReport]:
         """Returns what the other nodes report of their links for this volume, without any that may be outdated."""
@@ -476,6 +479,6 @@ class Node:
         """Reads the labels again. `removed` is the UUID of a volume that no longer exists, or ""."""
         self.expected.forget(removed)
         self.volumes.rescan()
-        if removed and (name or removed not in removed_volumes(self.directives.known)):  # Older releases store none.
+        if removed and (name or removed not in removed_volumes(self.directives.known)):
             subject = placement_of(removed)
             self.directives.issue(subject, removal(self.directives[subject], name), self.view.term)

@@ -14,7 +14,6 @@ from fencing.errors import FencingError
 from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
-from hactl.api import aliases
 from hactl.api.directives import end_orders, maintenance_status
 from hactl.api.drivers.reboots import reboot_progress
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
@@ -51,6 +50,7 @@ from hactl.protocol.nodes import (
     DrainNode,
     ForceWitness,
     GetNodes,
+    GetOtherReleases,
     NodeDetail,
     ResumeNode,
     RunTrial,
@@ -133,6 +133,7 @@ class Handlers:
         verbs: Verbs = {
             GetStatus: self.status,
             GetNodes: self.nodes,
+            GetOtherReleases: self.other_releases,
             GetMetrics: self.metrics,
             GetHistory: self.history,
             GetKeys: self.keys,
@@ -215,7 +216,7 @@ class Handlers:
         )
         exercise = self.exerciser.show() if self.exerciser is not None else None
         details = self.onsets.dated(state.problem_details or (), facts.now_unix_ms // 1000)
-        return aliases.of_status(replace(state, exercise=exercise, problem_details=details))
+        return replace(state, exercise=exercise, problem_details=details)
 
     async def note_problems(self) -> None:
         """Dates new problems while no command asks for the status. Starting volumes need the CPU more."""
@@ -257,7 +258,10 @@ class Handlers:
 
     async def nodes(self, request: GetNodes) -> list[NodeDetail]:
         view, state, age_ms = self.node.view, self.state(), self.node.view_age_ms()
-        return [aliases.of_node(node_status(view, row, state.volumes, seen_ms_ago=age_ms)) for row in state.nodes]
+        return [node_status(view, row, state.volumes, seen_ms_ago=age_ms) for row in state.nodes]
+
+    async def other_releases(self, request: GetOtherReleases) -> dict[str, str]:
+        return self.node.other_releases()
 
     async def disks(self, request: GetDisks) -> list[DiskRow]:
         return disk_rows(self.node.facts())

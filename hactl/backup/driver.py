@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from fencing.label import SINCE
 from hactl.api.directives import store_details
 from hactl.backup.progress import SRV, UNFINISHED, BackupMarkers, RunRecord
 from hactl.backup.requests import BACKUP_SUBJECT, FORGET, KINDS, START, UNITS, BackupRun, GetBackupSettings, SetBackup
@@ -72,9 +71,6 @@ class BackupDriver:
         if request.private:
             (wanted := BackupSettings.decode(request.private)).check(request.kind)
             old = BackupSettings.decode(before.details) if before.on else None
-            if old is None and not node.all_read_labels(SINCE["protect_days"]):
-                why = "a node is unreachable or runs an older release, which would neither run nor protect the settings"
-                raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
             is_same = old is not None and old.destination(request.kind) == wanted.destination(request.kind)
             since_unix_s = old.since_unix_s if old and is_same else int(node.clock.unix_ms()) // 1000
             details = replace(wanted, since_unix_s=since_unix_s).encode()

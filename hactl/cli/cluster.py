@@ -72,7 +72,7 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
 
 
 def mode_rows(timing: Timing, node: NodeMetrics) -> Iterator[TimingRow]:
-    """A row for the mode that the nodes are in now. An older release does not report it."""
+    """A row for the mode that the nodes are in now."""
     if (fallbacks := node.fallbacks) is None:
         return
     patient = [name for name, quick in node.quick.items() if not quick]

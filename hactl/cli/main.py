@@ -68,7 +68,6 @@ def expected() -> tuple[type[Exception], ...]:
 
 
 def load_command(name: str) -> click.Command:
-    """Returns the command without its aliases, as the man pages describe it."""
     command: click.Command = getattr(import_module(f".{COMMANDS[name]}", "hactl.cli"), name.replace("-", "_"))
     _summarize(command)
     return command
@@ -97,9 +96,7 @@ class Lazy(CommandGroup):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        from hactl.cli.aliases import with_aliases
-
-        return with_aliases(load_command(cmd_name)) if cmd_name in COMMANDS else None
+        return load_command(cmd_name) if cmd_name in COMMANDS else None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, COMMANDS))

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 
 import click
 
-from fs.nfs.clients import printable
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
@@ -67,7 +65,6 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         show=lambda found: f"waiting for the list of clients (the volume is {found.state})",
         what=f"volume {volume}",
         timeout_s=timeout_s,
-        hint=lambda _: "If it is served, its primary runs an older release; see `hactl upgrade --check`",
     )
     asked_s, rows = time.monotonic(), _clients(volume)
     if not _matching(name, rows) and in_history(EvictClient.VERB, volume, *f"name={name}".split()):
@@ -87,9 +84,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
 
 
 def _clients(volume: str) -> list[VolumeClient]:
-    """A primary that runs an older release does not escape the names."""
-    rows = call(GetClients(volume=volume))
-    return [row if row.name == printable(row.name) else replace(row, name=printable(row.name)) for row in rows]
+    return list(call(GetClients(volume=volume)))
 
 
 def _matching(name: str, rows: list[VolumeClient]) -> list[VolumeClient]:

@@ -241,17 +241,6 @@ class MemberReports:
         self._ended |= {name for name in self._running - running if name in nodes and nodes[name].state == "alive"}
         self._running = running
 
-    def read_labels(self, nodes: Collection[str], format: int) -> bool | None:
-        """Can all these nodes read labels of that format? None: as far as it is known, since some have not reported."""
-        known = [self._reports[name][1].label_format for name in nodes if name in self._reports]
-        if any(newest < format for newest in known):
-            return False
-        return True if len(known) == len(nodes) else None
-
-    def all_relieve(self, nodes: Collection[str]) -> bool:
-        """Returns False if one of these nodes is known to have a release that would never relieve another one."""
-        return all(report.relieves for name, (_, report) in self._reports.items() if name in nodes)
-
     def of_working_nodes(self, nodes: Mapping[str, NodeView]) -> Iterator[tuple[str, Report]]:
         """Yields the reports of the other nodes, as far as a newer one would have arrived by now."""
         for name, node in nodes.items():

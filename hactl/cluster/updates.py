@@ -4,7 +4,7 @@ Each has a version. An `Update` leads from one version to the next, with the vol
 that it starts from asks for the whole. The last update may be the one that is lost, so its version alone is sent again:
 a few times after each change, a few times to a node to which something happened, and now and then to each one in turn.
 
-While a node of an older release is there, everything is sent whole, and once a second.
+Until every working node has reported, everything is sent whole, and once a second.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Updates:
     _theirs: dict[tuple[str, str], tuple[str, Report | Assign]] = field(default_factory=dict)
     """By sender and kind."""
     _readers: dict[str, str] = field(default_factory=dict)
-    """Nodes that understand updates, with their `boot`."""
+    """The nodes that have reported, with their `boot`."""
     _count: int = 0
     _round: int = 0
     _seen: dict[str, tuple[object, int]] = field(default_factory=dict)
@@ -138,9 +138,7 @@ class Updates:
             found = self._apply(sender, message)
         if isinstance(found, Report):
             self.behind.discard(sender)
-            self._readers.pop(sender, None)
-            if found.deltas:
-                self._readers[sender] = found.boot
+            self._readers[sender] = found.boot
         return found
 
     def _apply(self, sender: str, update: Update) -> Report | Assign | None:

@@ -53,7 +53,7 @@ class Keepalive:
     def _name_disks(self) -> None:
         """Node watch reads them when the keepalives stop. It learns them before this node takes the volume."""
         node = self._node
-        for volume in node.volumes.seen.values() if node.view.disks_silent is not None else ():
+        for volume in node.volumes.seen.values():
             name, disks = volume.runtime.name, _disks_of(volume)
             if self._named.get(name) != disks:
                 node.nodewatch.name_disks(name, disks)
@@ -63,7 +63,7 @@ class Keepalive:
         """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe.
         Before the first report, it is not known which volumes an earlier hactld has left."""
         node = self._node
-        if not node.has_reported or node.view.reliefs is None or not node.members.all_relieve(node.view.nodes):
+        if not node.has_reported:
             return False
         held = ((name, volume) for name, volume in node.volumes.seen.items() if volume.runtime.machine.holding)
         return all(node.reserves(name) and not self._may_lose_snapshots(name, volume) for name, volume in held)

@@ -26,6 +26,7 @@ from hactl.cluster.history.store import BOOT, TAKEOVER, History
 from hactl.cluster.leader import Leader
 from hactl.cluster.members import MemberReports
 from hactl.cluster.node_fencing import Fencer
+from hactl.cluster.releases import Releases
 from hactl.cluster.requests import Messenger
 from hactl.cluster.updates import Updates
 from hactl.cluster.witness import RECORD, Witness
@@ -138,7 +139,7 @@ class DaemonParts:
             keepalive=lambda: self.keepalive.send(),
             finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
             forbid=lambda volume, step: self.node.veto_reason(volume, step),
-            all_read_labels=lambda label_format: self.node.all_read_labels(label_format),
+            other_releases=lambda: self.node.other_releases(),
             other_links=lambda volume: self.node.other_links(volume),
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
@@ -168,6 +169,7 @@ class DaemonParts:
             history=history,
             replica=replica,
             members=MemberReports(me=config.me, overdue_ms=cluster.silence_ms),
+            releases=Releases(paths.stable / "releases.json", self.files, config.me),
             updates=Updates(me=config.me, boot=boot, send=send, nodes=lambda: self.node.view.nodes),
             freshness=Freshness(cluster.silence_ms),
             fencer=fencer,

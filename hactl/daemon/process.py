@@ -50,9 +50,7 @@ def main() -> None:
     that only votes."""
     parser = argparse.ArgumentParser(prog="hactld", description="hactl's recovery controller")
     parser.add_argument("--config", type=Path, default=Paths.config)
-    for name in ("stable", "boot"):  # Options of release e040837.
-        parser.add_argument(f"--{name}", type=Path, default=getattr(Paths, name), help=argparse.SUPPRESS)
-    paths = Paths(**vars(parser.parse_args()))
+    paths = Paths(config=parser.parse_args().config)
     notify_systemd(f"WATCHDOG_USEC={WATCHDOG_S * 1_000_000}")
     try:
         config = load(paths.config, paths.stable)

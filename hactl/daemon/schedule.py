@@ -40,6 +40,7 @@ NODE_JOBS = (
     NodeJob("checking the devices of local disks", CHECK_DISKS_S, lambda parts: parts.node.disk_watch.check_devices()),
     NodeJob("checking the disk paths", 10, lambda parts: parts.path_watch.count()),
     NodeJob("reading the list of started volumes", 10, lambda parts: parts.node.expected.load()),
+    NodeJob("storing the releases of the nodes", 10, lambda parts: parts.node.releases.store()),
     NodeJob("looking for problems", 10, lambda parts: parts.handlers.note_problems()),
     NodeJob("starting backups", START_EVERY_S, lambda parts: parts.router.backups.start_due()),
     NodeJob("locking newly loaded libraries in memory", 600, lambda _: in_pool(lock_code)),

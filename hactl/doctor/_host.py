@@ -10,7 +10,6 @@ import os
 import platform
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -269,18 +268,8 @@ def _foreign(device: str) -> str:
     return f"{kind} {pairs['LABEL']!r}" if kind and "LABEL" in pairs else kind
 
 
-def encode(facts: HostFacts) -> str:
-    """An older `hactl doctor` rejects facts that it does not know, so a newer one is sent only if it shows a fault."""
-    plain = asdict(facts)
-    for name in ("nsm_use_hostnames", "target_lacks", "initiator_lacks", "parser_account", "watchdog_in_guest"):
-        if not plain[name]:
-            del plain[name]
-    return json.dumps(plain)
-
-
 def main() -> None:
-    facts = collect()
-    print(encode(_with_local_disks(facts) if sys.argv[1:] else facts), flush=True)
+    print(json.dumps(asdict(_with_local_disks(collect()))), flush=True)
     os._exit(0)  # a thread may wait for a disk for ever
 
 

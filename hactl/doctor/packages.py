@@ -21,8 +21,7 @@ UNITS = "hactld.service of this version (run `hactl install-units`)"
 
 
 def with_remedy(missing: str, os_release: Mapping[str, str]) -> str:
-    """Adds the command that installs it, if the distribution is known. The command goes into the name, because an
-    older `hactl doctor` rejects further facts."""
+    """Adds the command that installs it, if the distribution is known."""
     names = f"{os_release.get('ID', '')} {os_release.get('ID_LIKE', '')}".replace("fedora", "rhel").split()
     for (family, installer), package in zip(INSTALLERS.items(), PACKAGES[missing], strict=True):
         if family in names:

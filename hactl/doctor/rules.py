@@ -17,6 +17,7 @@ from hactl.doctor import packages
 from hactl.protocol.status import CLONES_REMEDY, VolumeStatus, clones_problem
 from hactl.volume.storage.io_timeouts import MARGIN_S
 from nodewatch.config.cluster import STORAGE_PAUSE_S
+from nodewatch.decode import FromAnyRelease
 
 STATE_MB_LOW = 64
 PARSER_ID = 65533
@@ -63,7 +64,7 @@ class DiskFacts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HostFacts:
+class HostFacts(FromAnyRelease):
     version: str
     """Of hactl."""
     kernel: str
@@ -101,8 +102,6 @@ class HostFacts:
     """The user or group that has `PARSER_ID`."""
     watchdog_in_guest: bool = False
     physical_timing_in_guest: bool = False
-    cpus: int = 0
-    """Only 0.3.0 sends this."""
 
 
 Hosts = Mapping[str, HostFacts]

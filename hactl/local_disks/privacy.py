@@ -30,7 +30,7 @@ def exposures(legs: Mapping[str, str], floating_ips: str, nodes: Mapping[str, No
     for node, address in sorted(legs.items()):
         if (own := _with_prefix(address, nodes.get(node))) is None:
             continue
-        links = (nodes[node].usable or {}).values()
+        links = nodes[node].usable.values()
         neighbours = [ip_interface(each) for link in links if own in link for each in link] or [ip_interface(own)]
         if any(each.network.overlaps(ip.network) for each in neighbours for ip in interfaces(floating_ips)):
             found.append(f"{node} shares its leg at {address}, on its interface for the clients")

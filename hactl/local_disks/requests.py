@@ -15,8 +15,8 @@ class ClaimedDisk(Payload):
     address: str
     size_bytes: int = 0
     sector_bytes: int = 0
-    erased: str | None = None
-    """What `overwrite` destroys. It is None if the node's release does not check whether a volume needs the disk."""
+    erased: str = ""
+    """What `overwrite` destroys."""
     labelled_as: str | None = None
     """The WWID for which the label on the device was written."""
 

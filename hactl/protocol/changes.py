@@ -195,16 +195,15 @@ class Grown(FromAnyRelease):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cancelled(FromAnyRelease):
-    cancelled: list[str] | None = None
-    """The LUNs that leave again. It is None if an older release ignored the request."""
+    cancelled: list[str]
+    """The LUNs that leave again."""
     abandoned: list[str] = field(default_factory=list)
     """The LUNs that could not be reached, and were given up without being emptied."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Compared(FromAnyRelease):
-    running: bool | None = None
-    """It is None if an older release ignored the request."""
+    running: bool
     percent: int = 0
     differing_bytes: int | None = None
     """It is None unless the comparison has reached the end."""

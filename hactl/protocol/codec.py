@@ -16,7 +16,6 @@ from types import NoneType, UnionType
 from typing import Any, ClassVar, Generic, Self, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from hactl.errors import HaError, RefusalCode, RequestRefused
-from hactl.protocol import older_daemons
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -32,11 +31,6 @@ class Payload:
     """
 
     __slots__ = ("_received",)
-
-    @staticmethod
-    def modernize(plain: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Returns the JSON as this release would have sent it, where a default is not enough (`older_daemons.py`)."""
-        return plain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,9 +92,7 @@ def decode(kind: type[T], plain: object) -> T:
 
 
 def decode_refusal(text: str, code: str | None) -> RequestRefused:
-    """An older release sends no code, and a newer one may send a code that this release does not know."""
-    if code is None:
-        return RequestRefused(text, older_daemons.refusal_code(text))
+    """A newer release may send a code that this release does not know."""
     return RequestRefused(text, next((known for known in RefusalCode if known == code), RefusalCode.OTHER))
 
 
@@ -118,15 +110,9 @@ def _decoder(kind: Any) -> Callable[[Any], Any]:
         return lambda plain: None if plain is None else present(plain)
     if isinstance(kind, type) and is_dataclass(kind):
         known = {name.removesuffix("_"): (name, _decoder(hint)) for name, hint in _hints(kind).items()}.items()
-        modernize = getattr(kind, "modernize", Payload.modernize)
-
-        def read_object(plain: Any) -> Any:
-            values = modernize(plain)
-            return _remember(kind(**{name: read(values[key]) for key, (name, read) in known if key in values}), plain)
-
-        return read_object
-    if kind == Mapping[str, str]:  # Release e040837 sends a text as `nodes[].fenced`, which `upgrade` must get past.
-        return lambda plain: plain
+        return lambda plain: _remember(
+            kind(**{name: read(plain[key]) for key, (name, read) in known if key in plain}), plain
+        )
     if get_origin(kind) is Mapping:
         read_value = _decoder(get_args(kind)[1])
         return lambda plain: {key: read_value(item) for key, item in plain.items()}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
+from hactl.errors import RequestRefused
 from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
 from nodewatch.ipc.view import ProbeView
 
@@ -67,12 +68,24 @@ class NodeDetail(Payload):
     reasons: tuple[str, ...]
     volumes: Mapping[str, str]
     verdicts: tuple[str, ...]
-    bar: Mapping[str, object] = field(default_factory=dict)
-    """`hactl/api/aliases.py` fills this for scripts that were written for release e040837."""
 
 
 class GetNodes(DaemonRequest[tuple[NodeDetail, ...]]):
     VERB = "nodes"
+
+
+class GetOtherReleases(DaemonRequest[Mapping[str, str]]):
+    """Returns the nodes that keep new features from being used, as `hactl/cluster/releases.py` describes them."""
+
+    VERB = "other-releases"
+
+
+def refuse_mixed_releases(others: Mapping[str, str], feature: str) -> None:
+    """`others` is the reply to `GetOtherReleases`."""
+    if others:
+        nodes = ", ".join(f"{node} has {version or 'not reported one'}" for node, version in others.items())
+        what = f"{feature} needs the same release on all nodes, but {nodes}"
+        raise RequestRefused(f"{what}; see `hactl upgrade --check`. Nothing was changed")
 
 
 class DrainNode(RootRequest[None]):

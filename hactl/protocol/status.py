@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 
-from hactl.protocol import older_daemons
 from hactl.protocol.codec import DaemonRequest, Payload
 from hactl.protocol.problems import Problem
 
@@ -83,8 +82,6 @@ class MemberStatus(Payload):
     state_full: bool = False
     excluded: bool = False
     """`hactl fence` is in force."""
-
-    modernize = staticmethod(older_daemons.node_status)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -235,8 +232,6 @@ class VolumeStatus(Payload):
     """The volume seems down, but a node whose report is missing may serve it."""
     problems: tuple[str, ...]
 
-    modernize = staticmethod(older_daemons.volume_status)
-
     @property
     def is_served(self) -> bool:
         return self.state in (VolumeState.SERVING, VolumeState.RECLAIMING)
@@ -348,9 +343,6 @@ class ClusterStatus(Payload):
     lease_left_ms: int = 0
     config: ConfigProgress
     watchdog: str | None = None
-    evidence: Mapping[str, str] = field(default_factory=dict)
-    links: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """`hactl/api/aliases.py` fills `evidence` and `links` for scripts that were written for release e040837."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
 
@@ -102,8 +102,8 @@ class NodeNetworks(Payload):
 
     addresses: tuple[str, ...] = ()
     """The addresses of its interfaces, with their prefixes."""
-    usable: Mapping[str, tuple[str, ...]] | None = None
-    """The same by interface, for those that can carry a floating IP. An older release does not send it."""
+    usable: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The same by interface, for those that can carry a floating IP."""
     heartbeat_addresses: tuple[str, ...] = ()
     """From hactl.toml, so they are also known for a node that does not answer."""
     answered: bool = True

@@ -6,7 +6,7 @@ import asyncio
 import time
 from dataclasses import replace
 
-from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, UNPROTECTED, Label
+from fencing.label import ADAPTIVE, UNPROTECTED, Label
 from fs._service import VolumeService
 from fs.mount._file_system import ThinSnapshots
 from fs.mount.thin.schedule import SnapshotSchedule
@@ -43,7 +43,7 @@ async def protect_by_default(volume: LocalVolume) -> None:
     def protected(label: Label) -> Label:
         return replace(label, protect_days=ADAPTIVE) if label.protect_days == UNPROTECTED else label
 
-    if volume.label.protect_days == UNPROTECTED and volume.node.all_read_labels(ADAPTIVE_FORMAT):
+    if volume.label.protect_days == UNPROTECTED and not volume.node.other_releases():
         volume.relabel(await volume.runtime.executor.on_disk(lambda: volume.storage.disk.note(protected)))
 
 

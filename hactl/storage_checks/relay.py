@@ -33,13 +33,10 @@ LINE_BYTES_MAX = 1 << 20
 COMMAND = (sys.executable, "-m", "fencing.preflight._session")
 HOST_FACTS = "host-facts"
 """An action without a session: the facts of `hactl doctor`."""
-LOCAL_DISKS = "local-disks"
-"""An argument of that action which asks for the facts about local disks. An older `hactl doctor` rejects them."""
 FACTS_S = 15.0
 FACTS_COMMAND = (sys.executable, "-m", "hactl.doctor._host")
 MOVE_BLOCKERS = "move-blockers"
-"""An action without a session: what keeps the node's volumes busy. It is no part of the facts, because an older
-`hactl doctor` rejects facts that it does not know."""
+"""An action without a session: what keeps the node's volumes busy."""
 BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
 DELETED_FILES = "deleted-files"
 """An action without a session: the deleted files that the clients of one volume have open."""
@@ -115,7 +112,7 @@ class PreflightRelay:
         if request.act == "begin":
             return await self._begin(request.session)
         if request.act == HOST_FACTS:
-            return await _host_facts((*FACTS_COMMAND, *[LOCAL_DISKS] * (LOCAL_DISKS in request.args)))
+            return await _host_facts(FACTS_COMMAND)
         if request.act == MOVE_BLOCKERS:
             return await _host_facts(BLOCKERS_COMMAND)
         if request.act == DELETED_FILES:

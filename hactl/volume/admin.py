@@ -10,7 +10,7 @@ from functools import partial
 from typing import assert_never
 
 from fencing.errors import FencingError, some
-from fencing.label import ADAPTIVE_FORMAT, ADOPTED, SINCE, UNPROTECTED, Label
+from fencing.label import ADOPTED
 from fs.address.links.parents import names_on
 from fs.errors import FsError
 from fs.model import PROTECT_DAYS_MAX, interfaces
@@ -22,9 +22,9 @@ from hactl.cluster import messages
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.codec import convert
+from hactl.protocol.nodes import refuse_mixed_releases
 from hactl.protocol.volumes import SnapshotRow
-from hactl.snapshots.upkeep import measure, protect_by_default, publish, trim
-from hactl.volume.changes.interface import OLDER_RELEASE
+from hactl.snapshots.upkeep import measure, publish, trim
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import changed_label, lacks_project_quotas, with_settings
 from hactl.volume.state_machine import VolumePhase
@@ -56,7 +56,7 @@ async def change(
             case changes.ChangeLuns() | changes.AddLeg() | changes.RemoveLeg():
                 await _change_luns(volume, request)
             case changes.TuneMirror():
-                await _tune_mirror(volume, request)
+                await volume.changes.update_label(partial(change_rules.tuned, request))
             case changes.RetryLeg() | changes.ZeroBlocks():
                 await volume.changes.repair(request)
             case changes.CancelChange():
@@ -91,8 +91,8 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings,
         raise RequestRefused(
             f"protection needs the snapshot layer, and 0 to {PROTECT_DAYS_MAX} days. Nothing was changed"
         )
-    if request.adaptive_protection and not volume.node.all_read_labels(ADAPTIVE_FORMAT):
-        raise RequestRefused(OLDER_RELEASE)
+    if request.adaptive_protection:
+        refuse_mixed_releases(volume.node.other_releases(), "adaptive protection")
     if request.mount_options:
         await executor.on_service(lambda service: service.file_system.allow_options(request.mount_options or ()))
     await _refuse_cut_off(volume, request)
@@ -178,19 +178,9 @@ async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
         )
 
 
-async def _tune_mirror(volume: LocalVolume, request: changes.TuneMirror) -> None:
-    label = volume.storage.disk.label or volume.label
-    if (needed := change_rules.tuned(request, label).format) > label.format and not volume.node.all_read_labels(needed):
-        raise RequestRefused(OLDER_RELEASE)
-    await volume.changes.update_label(partial(change_rules.tuned, request))
-
-
 async def _change_luns(volume: LocalVolume, request: changes.LunRequest) -> None:
     if isinstance(request, changes.ChangeLuns) and not request.leaves and volume.label.stack == "lvm":
         await _refuse_growth_with_errors(volume)
-    needs_new_format = isinstance(request, changes.AddLeg) and not volume.label.states
-    if needs_new_format and not volume.node.all_read_labels(SINCE["states"]):
-        raise RequestRefused(OLDER_RELEASE)
     if label := await volume.changes.begin(request):
         volume.relabel(label)
 
@@ -221,8 +211,6 @@ async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest)
         await trim(volume, own)
     if own and request.verb == "measure":
         await measure(volume, own)
-    if own and request.verb == "hold":
-        await _keep_older_releases_out(volume)
     new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
     result = await step(volume, lambda service: _on_snapshots(request, service.file_system.snapshots, new))
     if own and request.verb in ("create", "remove"):
@@ -231,30 +219,11 @@ async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest)
     return result
 
 
-async def _keep_older_releases_out(volume: LocalVolume) -> None:
-    """They would remove a held snapshot, so the label gets a format that they refuse BEFORE the first hold."""
-    await protect_by_default(volume)
-    if volume.label.protect_days != UNPROTECTED:
-        return
-    if not volume.node.all_read_labels(SINCE["protect_days"]):
-        why = "a node is unreachable or runs an older release, which does not know holds"
-        raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
-
-    def marked(label: Label) -> Label:
-        return replace(label, protect_days=0) if label.protect_days == UNPROTECTED else label
-
-    volume.relabel(await volume.runtime.executor.on_disk(lambda: volume.storage.disk.note(marked)))
-
-
 async def _note_snapshots(volume: LocalVolume, present: bool) -> None:
     """The label shows snapshots from BEFORE the first one is made until the last one is gone."""
-    if volume.label.snapshots is present:
-        return
-    if present and not volume.node.all_read_labels(SINCE["snapshots"]):
-        why = "a node is unreachable or runs an older release, which cannot release a volume with snapshots"
-        raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
-    disk, executor = volume.storage.disk, volume.runtime.executor
-    volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: replace(label, snapshots=present))))
+    if volume.label.snapshots is not present:
+        disk, executor = volume.storage.disk, volume.runtime.executor
+        volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: replace(label, snapshots=present))))
 
 
 def _on_snapshots(request: messages.SnapshotRequest, own: Snapshots, new: str) -> messages.SnapshotResult:

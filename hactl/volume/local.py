@@ -68,8 +68,8 @@ class NodeContext:
     finished: Callable[[Takeover], None]
     forbid: Callable[[str, VolumeStep], Awaitable[str]]
     """Called just before each step of a volume. Returns why the step must not be done now, or "" if it may."""
-    all_read_labels: Callable[[int], bool | None]
-    """Returns whether every node can read labels of this format, or None if that is not known."""
+    other_releases: Callable[[], Mapping[str, str]]
+    """No new feature or label format may be used unless it returns nothing (`cluster/releases.py`)."""
     other_links: Callable[[str], Mapping[str, ClientLinkReport]]
     """Returns the current reports of the other nodes about their links for a volume."""
     link_count: Callable[[], int]

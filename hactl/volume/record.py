@@ -53,7 +53,7 @@ class Records:
         self._handles = boot / "volumes"
         self._withdrawals = boot / "withdrawn"
         self._annexes = boot / "annexes"
-        """They have files of their own, because an older release refuses a handle with an unknown field."""
+        """They have files of their own, because 0.5.0 refuses a handle with an unknown field."""
 
     def try_write(self) -> None:
         """Write a small file as `intend` does. Raises OSError; may wait for ever."""

@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any, TypeVar
 
-from fencing.label import FORMAT, PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
+from fencing.label import PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
 from fs.address.links.parents import ambiguity, best_parents, names_on
 from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
 from fs.mount.durability import mount_options
@@ -84,7 +84,7 @@ def differences(change: ChangeSettings, present: VolumeSettings | VolumeStatus) 
 
 
 def _checked_versions(given: tuple[str, ...]) -> tuple[str, ...]:
-    """The default is stored as nothing, so that older releases can read the label again."""
+    """The default is stored as nothing."""
     if wrong := [version for version in given or ("",) if version not in NFS_VERSIONS]:
         raise InvalidSetting(f"{wrong[0]!r} is not an NFS version; choose from {','.join(NFS_VERSIONS)}")
     versions = tuple(version for version in NFS_VERSIONS if version in given)
@@ -172,7 +172,7 @@ def _checked_exports(old: VolumeSettings, new: VolumeSettings) -> ExportTable:
         raise InvalidSetting(f"{error}; see `hactl export list {old.volume}`. Nothing was changed") from error
     if isinstance(old, Label) and isinstance(new, Label) and (old.clients, old.exports) != (new.clients, new.exports):
         before, needed = (len(to_json(label).encode()) for label in (old, new))
-        if needed > max(before, room := PAYLOAD_BYTES_MAX[FORMAT] - LABEL_RESERVE_BYTES):
+        if needed > max(before, room := PAYLOAD_BYTES_MAX - LABEL_RESERVE_BYTES):
             raise RequestRefused(
                 f"the label of volume {old.volume} is full: these exports need {needed} of its {room} bytes. Replace "
                 "single hosts by networks or netgroups, or remove exports. Nothing was changed"
@@ -261,7 +261,7 @@ def check_interfaces(
     """Raises RequestRefused if the `named` interfaces would keep a node from serving the volume. Returns warnings."""
     warnings = []
     for name, node in sorted(nodes.items()):
-        if name not in servers or not node.answered or node.usable is None:
+        if name not in servers or not node.answered:
             continue
         usable = {link: [ipaddress.ip_interface(each) for each in own] for link, own in node.usable.items()}
         for floating in interfaces(address):
@@ -278,8 +278,8 @@ def check_interfaces(
 
 def _usable(node: NodeNetworks, names: Collection[str]) -> list[Interface]:
     """Addresses with a host prefix come last, as in `best_parents`."""
-    allowed = (own for link, own in (node.usable or {}).items() if link in names or not names)
-    found = map(ipaddress.ip_interface, node.addresses if node.usable is None else chain.from_iterable(allowed))
+    allowed = (own for link, own in node.usable.items() if link in names or not names)
+    found = map(ipaddress.ip_interface, chain.from_iterable(allowed))
     real = [each for each in found if not each.ip.is_loopback and not (each.version == 6 and each.ip.is_link_local)]
     return sorted(real, key=lambda each: each.network.num_addresses == 1)
 
@@ -291,16 +291,11 @@ def _with_prefix_of_nodes(wanted: Interface, own: Mapping[str, list[Interface]])
 
 
 def _cannot_serve(wanted: Interface, own: list[Interface]) -> str | None:
-    """A node of an older release puts the floating IP on its first interface with an address in that network."""
-    parent = next((each for each in own if each.ip in wanted.network), None)
-    if parent is None:
-        networks = ", ".join(dict.fromkeys(str(each.network) for each in own if each.version == wanted.version))
-        where = f"in {wanted.network}" if wanted.network.num_addresses > 1 else f"in a network with {wanted.ip}"
-        return f"has no address {where} (its networks: {networks or 'none'})"
-    right = next((each for each in own if wanted.ip in each.network), parent)
-    if wanted.ip not in parent.network and right is not parent:
-        return f"would put it on the interface of {parent} (use the prefix /{right.network.prefixlen})"
-    return None
+    if any(each.ip in wanted.network for each in own):
+        return None
+    networks = ", ".join(dict.fromkeys(str(each.network) for each in own if each.version == wanted.version))
+    where = f"in {wanted.network}" if wanted.network.num_addresses > 1 else f"in a network with {wanted.ip}"
+    return f"has no address {where} (its networks: {networks or 'none'})"
 
 
 def check_second_address(name: str, present: str, address: str) -> None:

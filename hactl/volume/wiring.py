@@ -138,7 +138,7 @@ def _make_storage(
         keepalive=node.keepalive,
         timeline=Timeline(node=node.config.me, clock=node.clock),
     )
-    return storage, make_changes(storage, executor, listed=lambda: node.devices, all_read=node.all_read_labels)
+    return storage, make_changes(storage, executor, listed=lambda: node.devices)
 
 
 def _service_settings(label: Label) -> tuple[object, ...]:

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, replace
 
 import click
 
-from hactl.cli.client import Exit, fail, named, wait_until
+from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import say
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.local_disks.commands import local
@@ -18,7 +18,7 @@ from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.protocol.changes import LunEdit
 from hactl.protocol.client import call
 from hactl.protocol.luns import ChangeStorage, CheckedLuns, CheckLuns, GetChange
-from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, VolumeStatus
 from hactl.volume.offline.disks import wwid_or_name
 
 CHECK_S = 30.0
@@ -97,33 +97,10 @@ def checked_luns(name: str, edit: LunEdit = NO_EDIT) -> CheckedLuns:
     return reply
 
 
-def order_the_rest(name: str, wwids: Collection[str] = ()) -> bool:
+def order_the_rest(name: str, wwids: Collection[str] = ()) -> None:
     """Has hactld finish what the label shows, and withdraw those of these disks that the volume no longer has. No
-    earlier order begins any more. Returns False while a node runs a release that cannot do that."""
-    try:
-        call(ChangeStorage(volume=name, before=tuple(wwids)))
-    except RequestRefused as error:
-        if error.refusal is not RefusalCode.OLDER_RELEASE:
-            raise
-        return False
-    return True
-
-
-def await_the_rest(volume: VolumeStatus, is_ordered: bool) -> tuple[str, ...]:
-    """`is_ordered` is the result of `order_the_rest`. Returns the volume's LUNs, if they are known."""
-    if is_ordered:
-        return follow(volume)
-    settled = wait_until(
-        lambda now: now.is_served and (now.change is None or now.change.next is not None),
-        read=lambda: named("volume", volume.name, call(GetStatus()).volumes),
-        show=lambda now: now.change.what if now.change else "waiting for a node to take the volume",
-        what=f"volume {volume.name}",
-        timeout_s=math.inf,
-        slowly=lambda now: True,
-    )
-    if settled.change:
-        fail(f"a node runs an older release, so finish the change with `hactl volume move {volume.name}`", Exit.UNKNOWN)
-    return ()
+    earlier order begins any more."""
+    call(ChangeStorage(volume=name, before=tuple(wwids)))
 
 
 def follow(volume: VolumeStatus, edit: LunEdit = NO_EDIT) -> tuple[str, ...]:

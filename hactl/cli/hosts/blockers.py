@@ -12,7 +12,7 @@ _FILES_NAMED = 3
 
 
 def blockers_on(node: str) -> Blockers | str:
-    """Returns the reason if the node gives no answer, as a node with an older hactl does."""
+    """Returns the reason if the node gives no answer."""
     try:
         return structure(Blockers, trial("", node, MOVE_BLOCKERS, "", {}, FACTS_S))
     except (HaError, DecodeError) as error:
@@ -23,7 +23,7 @@ def move_warning(volume: str, primary: str) -> str | None:
     """The line that `--plan` adds if the primary may be unable to unmount the volume."""
     found = blockers_on(primary)
     if isinstance(found, str):
-        return f"{primary} could not be checked for processes that keep the volume busy (is its hactl older?): {found}"
+        return f"{primary} could not be checked for processes that keep the volume busy: {found}"
     return f"WARNING: on {primary}, {describe_blockers(volume, found[volume])}" if found.get(volume) else None
 
 
@@ -33,7 +33,7 @@ def deleted_files_warning(volume: str, primary: str) -> str | None:
         answer = trial("", primary, DELETED_FILES, "", {"volume": volume}, FACTS_S)
         found = structure(dict[str, tuple[str, ...]], answer)
     except (HaError, DecodeError) as error:
-        return f"{primary} could not be checked for deleted files that clients have open (is its hactl older?): {error}"
+        return f"{primary} could not be checked for deleted files that clients have open: {error}"
     clients = ", ".join(f"{address} ({_first_names(files)})" for address, files in found.items())
     what = f"these clients have deleted files of volume {volume} open, and their programs will get errors from them"
     return harmless(f"WARNING: {what}: {clients}") if found else None

@@ -36,7 +36,6 @@ from hactl.storage_checks.relay import (
     FACTS_COMMAND,
     FACTS_S,
     HOST_FACTS,
-    LOCAL_DISKS,
     TEST_LINKS,
     trial,
 )
@@ -75,7 +74,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
     moved: set[str] = set()
     storage: paths.PathAnswers = {}
     if local:
-        done = subprocess.run([*FACTS_COMMAND, LOCAL_DISKS], capture_output=True, check=True, timeout=FACTS_S)
+        done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
         done = subprocess.run(BLOCKERS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
         blockers["this host"] = structure(Blockers, json.loads(done.stdout))
@@ -133,7 +132,7 @@ def _facts(node: MemberStatus) -> HostFacts | str:
     if node.state == NodeStanding.OVERDUE:  # a revoked one may answer
         return "it is unreachable"
     try:
-        return structure(HostFacts, trial("", node.name, HOST_FACTS, "", {LOCAL_DISKS: "yes"}, FACTS_S))
+        return structure(HostFacts, trial("", node.name, HOST_FACTS, "", {}, FACTS_S))
     except HaError as failed:
         return str(failed)
     except DecodeError as wrong:
@@ -148,7 +147,7 @@ def _links(node: str, tests: Sequence[LinkTest]) -> dict[str, LinkFacts]:
         try:
             found |= structure(dict[str, LinkFacts], trial("", node, TEST_LINKS, "", request, FACTS_S))
         except (HaError, DecodeError) as error:
-            failed = LinkFacts(obstacle=f"it sent no test packets, and may run an older release ({error})")
+            failed = LinkFacts(obstacle=f"it sent no test packets ({error})")
             found |= {test.address: failed for test in batch}
     return found
 

@@ -86,7 +86,7 @@ def _of_nodes(since_unix_s: int) -> tuple[dict[str, str], list[str]]:
             found = trial("", node.name, JOURNALS, "", {"since": str(since_unix_s)}, 2 * FACTS_S)
             files |= {f"{node.name}/{name}": str(found.get(name, "")) for name in (*_journal.JOURNALS, "hactl.toml")}
         except HaError as error:
-            missing.append(f"{node.name} is not included; it may be unreachable or run an older release ({error})")
+            missing.append(f"{node.name} is not included ({error})")
     return files, missing
 
 

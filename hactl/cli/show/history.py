@@ -62,23 +62,7 @@ html_option = click.option(
 )
 
 
-class _History(CommandGroup):
-    """`history VOLUME`, the form of release e040837, lists the takeovers of that volume."""
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        @click.command(cmd_name, hidden=True, context_settings={"allow_extra_args": True})
-        @json_option
-        def takeovers(json_wanted: bool) -> None:
-            if click.get_current_context().args:  # This form has no further argument, so `show ID` was mistyped.
-                self.refuse_unknown(ctx, cmd_name)
-            found = call(GetHistory(volume=cmd_name))
-            text = table(found) if found else f"the history has no failover of a volume {cmd_name!r}"
-            render.show(found, text, json_wanted or ctx.params["json_wanted"])
-
-        return super().get_command(ctx, cmd_name) or (None if cmd_name.startswith("-") else takeovers)
-
-
-@click.group(cls=_History, invoke_without_command=True)
+@click.group(cls=CommandGroup, invoke_without_command=True)
 @click.option("--volume", type=VOLUME, default="", help="Show only this volume.")
 @click.option("--since", type=Since(), help="Start time, such as 30m, 2h, 7d, 2026-12-23 or '2026-12-23 03:00'.")
 @html_option

@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from fencing.errors import some
-from fencing.label import SINCE, Label, VolumeSettings
+from fencing.label import Label, VolumeSettings
 from fs.adoption.difference import AccessChange
 from fs.mount.durability import mount_options
 from fs.nfs.grace import TIME_S_MAX, TIME_S_MIN
@@ -33,7 +33,7 @@ from hactl.cli.options import (
     whole_seconds,
 )
 from hactl.cli.volume.change import whereabouts
-from hactl.cli.volume.create import SettingOptions, checked_in_cluster, refuse_known, refuse_older_nodes
+from hactl.cli.volume.create import SettingOptions, checked_in_cluster, refuse_known
 from hactl.cli.volume.plan import plan_option
 from hactl.cli.volume.survey import carry_over, completed, file_of, require_consent
 from hactl.config.settings import load
@@ -248,7 +248,6 @@ def _imported(path: Path, mount_point: str | None) -> tuple[str, ...]:
 def _checked_in_cluster(new: VolumeSettings, adoption: Adoption) -> VolumeSettings:
     """The old server may still have the address, so it is not probed yet."""
     require_security(new)
-    refuse_older_nodes(SINCE["data_wwids"], "adopted volumes")
     status = call(GetStatus())
     servers = new.nodes or [node.name for node in status.nodes if not node.votes_only]
     refuse_unseen([adoption.label_disk, *adoption.data.devices.values()], servers)

@@ -10,7 +10,6 @@ from typing import Unpack
 
 import click
 
-from fencing.label import SINCE, format_of
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, named, progress, wait_until
@@ -34,7 +33,6 @@ from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, plan
 from hactl.cli.volume.show import describe
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
-from hactl.errors import HaError
 from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
@@ -67,8 +65,6 @@ STEPS: Mapping[str, str] = {
     VolumeState.SERVING: "{} serves the volume",
 }
 ENABLED_UNITS = Path("/etc/systemd/system")
-FOLLOWS = 3
-"""The label's format that came with two addresses and clients' rights."""
 _timeout = timeout_option()
 
 
@@ -227,9 +223,6 @@ def _interfaces_after(change: ChangeSettings, before: VolumeStatus) -> tuple[str
 def _check_choices(change: ChangeSettings, before: VolumeStatus, state: ClusterStatus) -> None:
     """Checks --interface and --keep-dormancy. Unlike for a new volume, a node may be unreachable."""
     servers = servers_of(change.nodes or before.nodes, state)
-    behind = [each.name for each in state.nodes if each.name in servers and 0 < each.label_format < SINCE["interfaces"]]
-    if behind and (change.interfaces or change.keep_dormancy):
-        fail(f"{', '.join(behind)}: too old to support this setting. Nothing was changed", Exit.REFUSED)
     if change.interfaces is not None and not change.address:
         networks = call(ProbeAddress(address=before.address.partition(",")[0]))
         warn(*check_interfaces(before.address, change.interfaces, networks, servers))
@@ -261,10 +254,6 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
     state, before = look(name)
     if new in names:
         fail(f"a volume {new} already exists; choose another name", Exit.USAGE)
-    nodes = [node for node in state.nodes if not node.votes_only]
-    if behind := [node.name for node in nodes if node.label_format < SINCE["first_name"]]:
-        why = f"{', '.join(behind)} would keep the old name (unreachable, or running an older release)"
-        fail(f"{why}. Nothing was changed; see `hactl upgrade --check`", Exit.REFUSED)
     distrust = load(config).cluster.fencing.distrust
     if (name in distrust) != (new in distrust):
         fail(
@@ -301,9 +290,8 @@ def _change_served(
     state: ClusterStatus, before: VolumeStatus, change: ChangeSettings, *, planning: bool, timeout_s: float
 ) -> None:
     """Has the primary write the label, and watches the move that hactld makes if the change needs one."""
-    name, label_format = before.name, _label_format(before, change)
-    server = able_server(state, before, label_format)
-    able = backups(state, before, server, nodes=change.nodes or (), label_format=label_format)
+    name, server = before.name, able_server(before)
+    able = backups(state, before, server, nodes=change.nodes or ())
     steps: tuple[str, ...] = (f"{server} writes to the volume's label: {_listed(change)}",)
     target = ""
     if change.needs_move:
@@ -314,13 +302,11 @@ def _change_served(
             )
         target = before.next if before.next in able else able[0]
         steps += planned_move(before, target)
-        able = backups(state, before, target, nodes=change.nodes or (), label_format=label_format)
+        able = backups(state, before, target, nodes=change.nodes or ())
     stall = (lambda: stall_of_move(name)) if target else NO_STALL
     Plan(volume=before, steps=steps, stall=stall, backups=able).agree(planning=planning, force=change.force)
-    reply = call(SetVolume(node=server, change=to_json(change), then_move=bool(target)))
+    call(SetVolume(node=server, change=to_json(change), then_move=bool(target)))
     name = change.name or name
-    if target and not reply.get("move_ordered"):
-        _move_for_older_release(name, target, before, timeout_s)
     if target:
         wait_until(
             lambda state: name in [volume.name for volume in state.volumes],
@@ -332,30 +318,6 @@ def _change_served(
         wait_for_volume(name, lambda volume: volume.epoch > before.epoch and volume.is_served, timeout_s)
 
 
-def _label_format(before: VolumeStatus, change: ChangeSettings) -> int:
-    """Which labels a node must know to make this change, and to serve the volume afterwards."""
-    known = [SINCE.get("weight" if name == "lease_s" else name, FOLLOWS) for name in _changed(change)]
-    known += [SINCE["first_name"]] if change.name else []
-    return max(*known, FOLLOWS, format_of(change.address or before.address, change.clients or before.clients))
-
-
-def _move_for_older_release(name: str, target: str, before: VolumeStatus, timeout_s: float) -> None:
-    if name != before.name:
-        call(RescanDisks())
-        wait_until(
-            lambda rows: any(row.name == name and (target in row.ready or row.epoch > before.epoch) for row in rows),
-            read=lambda: call(GetStatus()).volumes,
-            show=lambda rows: f"{target} prepares to serve {name}",
-            what=f"volume {name}",
-            timeout_s=timeout_s,
-        )
-    if look(name)[1].epoch == before.epoch:  # Otherwise its primary failed, and another node has taken it.
-        try:
-            call(MoveVolume(volume=name, node=target, cause="its settings changed"))
-        except HaError as error:
-            click.echo(f"  not moved yet: {error}", err=True)
-
-
 def _changed(change: ChangeSettings) -> dict[str, object]:
     flags = ("volume", "force", "accept_risk")
     return {key: value for key, value in asdict(change).items() if value is not None and key not in flags}
@@ -365,14 +327,11 @@ def _listed(change: ChangeSettings) -> str:
     return ", ".join(f"{key} = {render.plain(value)}" for key, value in _changed(change).items())
 
 
-def able_server(state: ClusterStatus, before: VolumeStatus, label_format: int = FOLLOWS) -> str:
-    """Which node serves the volume. Fails if none does, or one that cannot change its label."""
-    name, server = before.name, before.server
-    if server is None or not before.is_served:
-        fail(f"volume {name} is not served now; nothing was changed", Exit.REFUSED)
-    if named("node", server, state.nodes).label_format < label_format:
-        fail(f"{server} runs an older release that cannot do this; nothing was changed", Exit.REFUSED)
-    return server
+def able_server(volume: VolumeStatus) -> str:
+    """Returns the node that serves the volume, or ends the command."""
+    if volume.server is None or not volume.is_served:
+        fail(f"volume {volume.name} is not served now; nothing was changed", Exit.REFUSED)
+    return volume.server
 
 
 def set_volume(server: str, change: ChangeRequest, timeout_s: float = 30) -> Mapping[str, object]:

@@ -10,7 +10,8 @@ from typing import TypedDict, Unpack
 
 import click
 
-from fencing.label import ADAPTIVE, ADAPTIVE_FORMAT, MIRROR, SINCE, UNPROTECTED, VolumeSettings
+from fencing.errors import some
+from fencing.label import ADAPTIVE, MIRROR, VolumeSettings
 from fs.mount.superblock import FILE_SYSTEMS
 from fs.mount.thin import protection, schedule
 from fs.stack import KINDS
@@ -39,6 +40,7 @@ from hactl.local_disks.requests import ClaimDisk
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
+from hactl.protocol.nodes import GetOtherReleases
 from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
@@ -156,7 +158,6 @@ def volume_add(
     if snapshots:
         if snapshot_percent:
             fail("--snapshots uses the volume's free space, so --snapshot-space cannot be given", Exit.USAGE)
-        refuse_older_nodes(SINCE["thin"], "--snapshots")
         new = replace(new, thin=True, snapshot_schedule=schedule.DEFAULT, protect_days=first_protect_days())
     if not formatting:
         fail("this writes a new file system: repeat the command with --format", Exit.USAGE)
@@ -164,7 +165,6 @@ def volume_add(
     if (stack == MIRROR) != bool(witness) or (witness and len(disks) != 2):
         fail("--stack mirror requires two disks and --witness, and --witness requires --stack mirror", Exit.USAGE)
     if witness:
-        refuse_older_nodes()
         disks = (*disks, witness)
     if snapshot_percent and not new.stack.startswith("lvm"):
         fail("--snapshot-space requires LVM: add --stack lvm", Exit.USAGE)
@@ -241,8 +241,6 @@ def checked_in_cluster(
     new: VolumeSettings, state: ClusterStatus, *, probe: bool, servers: Collection[str] = ()
 ) -> VolumeSettings:
     """Returns the settings of a new volume as its label is to store them. Fails if the nodes could not serve it."""
-    if new.interfaces or new.keep_dormancy:
-        refuse_older_nodes(SINCE["interfaces"], "--interface and --keep-dormancy")
     warn(*settings.dormancy_notes(new.clients, new.exports, new.keep_dormancy))
     address = checked_address(new.volume, new.address, servers or new.nodes, state, probe=probe, named=new.interfaces)
     return replace(new, address=address)
@@ -265,21 +263,11 @@ def servers_of(nodes: Collection[str], state: ClusterStatus) -> Collection[str]:
     return nodes or [node.name for node in state.nodes if not node.votes_only]
 
 
-def refuse_older_nodes(label_format: int = SINCE["states"], feature: str = "mirrors") -> None:
-    nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
-    if behind := [node.name for node in nodes if node.label_format < label_format]:
-        fail(f"{', '.join(behind)}: unreachable or too old to support {feature}. Nothing was changed", Exit.REFUSED)
-
-
 def first_protect_days() -> int:
     """A volume that gets snapshots during a rolling upgrade must stay usable by the nodes of the older release."""
-    nodes = [node for node in call(GetStatus()).nodes if not node.votes_only]
-    if behind := [node.name for node in nodes if node.label_format < SINCE["protect_days"]]:
-        warn(f"{', '.join(behind)}: unreachable or too old; until that changes, the snapshots are not protected")
-        return UNPROTECTED
-    if behind := [node.name for node in nodes if node.label_format < ADAPTIVE_FORMAT]:
-        fixed = f"the snapshots are protected for {protection.DEFAULT_DAYS} days"
-        warn(f"{', '.join(behind)}: too old, so {fixed}; later run `hactl volume snapshot protect VOLUME --adaptive`")
+    if behind := call(GetOtherReleases()):
+        fixed = f"{some(behind)}: not upgraded, so the snapshots are protected for {protection.DEFAULT_DAYS} days"
+        warn(f"{fixed}; later run `hactl volume snapshot protect VOLUME --adaptive`")
         return protection.DEFAULT_DAYS
     return ADAPTIVE
 

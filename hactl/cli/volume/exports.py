@@ -9,10 +9,9 @@ from typing import NotRequired, TypedDict, TypeVar, Unpack
 
 import click
 
-from fencing.label import SINCE, format_of
 from fs.rules import effects, syntax
 from fs.rules.access import Access, chosen
-from fs.rules.table import INSIDE, Export, ExportTable
+from fs.rules.table import Export, ExportTable
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
@@ -340,29 +339,18 @@ def _change_once(
     _warn(effects.consequences(old, new))
     if before.snapshot_schedule is None and new.separate_shelves.keys() - old.separate_shelves.keys():
         _warn([f"volume {name} has no snapshots to show before `hactl volume snapshot enable {name}`"])
-    label_format = format_of(before.address, clients, exports)
-    behind = [node.name for node in state.nodes if not node.votes_only and 0 < node.label_format < label_format]
-    if behind and _places_snapshots(new) and not _places_snapshots(old):
-        why = f"the option 'snapshots' needs a newer release on {', '.join(behind)}"
-        fail(f"{why}; see `hactl upgrade --check`. Nothing was changed", Exit.REFUSED)
     if is_stopped(before):
-        if behind:
-            _warn([f"{', '.join(behind)} cannot serve the volume before an upgrade"])
         Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
         change_stopped(change, options["config"])
     else:
-        server = able_server(state, before, max(label_format, SINCE["exports"]))
-        able = backups(state, before, server, label_format=label_format)
+        server = able_server(before)
+        able = backups(state, before, server)
         Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=options["force"])
         set_volume(server, change)
     if is_same:
         unchanged(same)
     _await_change(before)
     click.echo("\n".join(steps))
-
-
-def _places_snapshots(table: ExportTable) -> bool:
-    return any(each.snapshots != INSIDE for each in table.exports)
 
 
 def _differences(old: ExportTable, new: ExportTable) -> Iterable[str]:

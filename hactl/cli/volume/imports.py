@@ -12,7 +12,7 @@ from typing import Unpack
 import click
 
 from fencing.errors import some
-from fencing.label import MIRROR, Label
+from fencing.label import MIRROR, PREVIOUS_FORMAT, Label
 from fencing.mirror import members
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
@@ -30,7 +30,7 @@ from hactl.cli.options import (
     yes_option,
 )
 from hactl.cli.volume.adopt import wait_until_served
-from hactl.cli.volume.create import SettingOptions, checked_in_cluster, local_mirror, refuse_known, refuse_older_nodes
+from hactl.cli.volume.create import SettingOptions, checked_in_cluster, local_mirror, refuse_known
 from hactl.cli.volume.handles import STALE
 from hactl.cli.volume.plan import plan_option
 from hactl.config.settings import Config, load
@@ -42,6 +42,7 @@ from hactl.local_disks.requests import ClaimDisk
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.luns import EndOrders
+from hactl.protocol.nodes import GetOtherReleases, refuse_mixed_releases
 from hactl.protocol.status import ClusterStatus, GetStatus
 from hactl.protocol.volumes import ProbeAddress, RescanDisks
 from hactl.storage_checks.fitness import accepted_risk
@@ -202,8 +203,8 @@ def _refuse_conflicts(plan: ImportPlan, found: Sequence[NamedDisk], state: Clust
 
 
 def _refuse_unservable(label: Label, found: Sequence[NamedDisk]) -> None:
-    if label.format > 2:
-        refuse_older_nodes(label.format, "this volume")
+    if label.format > PREVIOUS_FORMAT:
+        refuse_mixed_releases(call(GetOtherReleases()), "this volume")
     if not label.data_wwids:
         require_stack(label, tuple(disk.device for disk in found if disk.wwid in members.legs(label)))
     require_security(label)

@@ -15,20 +15,20 @@ from fencing.errors import some
 from fencing.label import MemberState
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks.orders import WantedChange, await_the_rest, checked_luns, order_the_rest
+from hactl.cli.disks.orders import WantedChange, checked_luns, follow, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, warn, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
 from hactl.cli.volume.plan import Plan, agree_with_move, backups, force_option, plan_option, stall_of_move
 from hactl.cli.volume.recover import cancel_unserved, replace_lost
 from hactl.config.settings import load
-from hactl.errors import HaError, RefusalCode, RequestRefused
+from hactl.errors import HaError
 from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, disk_of
 from hactl.local_disks.commands.replacement import reuses_disk
 from hactl.protocol.changes import CancelChange, Cancelled, Grow, Grown
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
 from hactl.protocol.luns import GetChange
-from hactl.protocol.status import ClusterStatus, VolumeStatus
+from hactl.protocol.status import VolumeStatus
 from hactl.storage_checks.fitness import refuse_new_risks
 from hactl.storage_checks.relay import FACTS_S, MEASURE_DISK, trial
 from hactl.volume.offline.disks import wwid_or_name
@@ -66,7 +66,7 @@ def volume_grow(
             unchanged(f"volume {name} already uses {', '.join(disks)}")
         click.echo(f"volume {name} now also uses {', '.join(disks)}")
         return
-    server = able_server(state, before)
+    server = able_server(before)
     steps = (f"{server} reads the size of the disks, and extends the partitions and the file system",)
     able = backups(state, before, server)
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
@@ -87,7 +87,7 @@ def _measure_local_disks(volume: VolumeStatus) -> None:
                 trial("", node, MEASURE_DISK, wwid, {}, FACTS_S)
         except HaError as error:
             rescan = "if it was enlarged, run `echo 1 >/sys/class/block/DEVICE/device/rescan` there"
-            warn(f"{node} did not rescan its disk, perhaps because its hactl is older ({error}); {rescan}")
+            warn(f"{node} did not rescan its disk ({error}); {rescan}")
 
 
 @click.command("replace-lun")
@@ -176,11 +176,11 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
     The volume keeps its previous LUNs, and releases the new ones. This also works for an LVM or md volume that is
     stopped, or that is suspended or down because the new LUN failed.
     """
-    state, volume = look(name)
+    volume = look(name)[1]
     pending = call(GetChange(uuid=volume.uuid))
     ordered = set(pending.edit.new if pending.step else ())
     if volume.is_served:
-        new = _cancel_served(state, volume, ordered, yes=yes, planning=planning)
+        new = _cancel_served(volume, ordered, yes=yes, planning=planning)
     else:
         new = cancel_unserved(volume, ordered, yes=yes, planning=planning, config=config)
     if not new:
@@ -188,18 +188,10 @@ def volume_cancel_change(name: str, yes: bool, planning: bool, config: Path) -> 
     click.echo(f"the change is cancelled: volume {name} does not use {some(sorted(new))}")
 
 
-def _cancel_served(
-    state: ClusterStatus, volume: VolumeStatus, ordered: set[str], *, yes: bool, planning: bool
-) -> set[str]:
-    name, server = volume.name, able_server(state, volume)
-    try:
-        checked = checked_luns(name)
-        what, incomplete = checked.layout.change, checked.incomplete
-    except RequestRefused as error:
-        if error.refusal is not RefusalCode.OLDER_RELEASE:
-            raise
-        what = volume.change.what if volume.change else ""
-        incomplete = tuple(wwid for wwid, leg in volume.mirror.items() if leg == MemberState.COPYING)
+def _cancel_served(volume: VolumeStatus, ordered: set[str], *, yes: bool, planning: bool) -> set[str]:
+    name, server = volume.name, able_server(volume)
+    checked = checked_luns(name)
+    what, incomplete = checked.layout.change, checked.incomplete
     if not (what or ordered):
         return set()
     steps = (
@@ -209,10 +201,8 @@ def _cancel_served(
     Plan(volume=volume, steps=steps, stall=lambda: stall_of_move(name), backups=volume.ready).agree(planning=planning)
     if incomplete:
         confirm(f"Remove the incomplete leg {some(incomplete)} from volume {name}?", yes=yes)
-    is_ordered = order_the_rest(name, volume.mirror)  # First, so that the change cannot begin again.
+    order_the_rest(name, volume.mirror)  # First, so that the change cannot begin again.
     done = decode(Cancelled, set_volume(server, CancelChange(volume=name), GROW_S))
-    if done.cancelled is None:  # An older release ignores the request, and answers that it changed nothing.
-        fail(f"{server} or this node runs an older release, which cannot cancel; nothing was changed", Exit.REFUSED)
     for wwid in done.abandoned:
         click.echo(f"  {wwid} cannot be reached, and still has its label", err=True)
-    return {*done.cancelled, *ordered}.difference(await_the_rest(volume, is_ordered))
+    return {*done.cancelled, *ordered}.difference(follow(volume))

@@ -8,13 +8,11 @@ from pathlib import Path
 
 import click
 
-from fencing.label import SINCE
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.disks.orders import WantedChange, checked_luns
 from hactl.cli.options import VOLUME, config_option, megabytes, whole_seconds
 from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
-from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.plan import Plan, agree_with_move, plan_option
 from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, disk_of, require_usable_nodes
 from hactl.protocol.changes import Compared, CompareLegs, TuneMirror
@@ -49,7 +47,6 @@ def volume_add_leg(
     if (own or force) and not (volume.hosts and [bool(named.device) for named in own] == [True, False]):
         fail("a volume on a local disk takes NODE:DEVICE --witness NODE, and only that allows --force", Exit.USAGE)
     if not volume.mirror and not volume.change:  # Otherwise the command is repeated, perhaps because a node failed.
-        refuse_older_nodes()
         require_usable_nodes(own, state, taken=volume.hosts.values())
     change = WantedChange(state=state, volume=volume, joins=(disk,), witness=witness, overwrite=force)
     step = f"{disk} becomes a leg and gets a full copy; {witness} is the mirror witness"
@@ -100,12 +97,10 @@ def volume_set_mirror(name: str, sites: tuple[tuple[str, str], ...], planning: b
     Example: hactl volume set-mirror v1 --copy-mb-s 200
     """
     state, one = look(name)
-    server = able_server(state, one)
+    server = able_server(one)
     given = {setting: value for setting, value in numbers.items() if value is not None}
     if not one.mirror or not (sites or given):
         fail("this command requires a volume with --stack mirror, and a setting such as --copy-mb-s", Exit.USAGE)
-    if given.keys() - {"copy_mb_s"}:
-        refuse_older_nodes(SINCE["leg_deadline_s"], "--leg-deadline-s and --compare-days")
     sites_by_wwid = {wwid_or_name(disk): site for disk, site in sites}
     label = label_on(one, state.me, ())
     present = dict(zip(label.wwids, label.sites, strict=False)) if label else {}
@@ -129,14 +124,12 @@ def volume_compare(name: str, cancel: bool) -> None:
 
     Example: hactl volume compare v1
     """
-    server = able_server(*look(name))
+    server = able_server(look(name)[1])
 
     def ask(action: str) -> Compared:
         return decode(Compared, set_volume(server, CompareLegs(volume=name, compare=action)))
 
     first = ask("show" if cancel else "start")
-    if first.running is None:
-        fail(f"{server} or this node runs an older release, which cannot compare legs", Exit.REFUSED)
     if cancel:
         if not first.running:
             unchanged(f"the legs of volume {name} are not being compared")

@@ -66,16 +66,14 @@ def warn_of_deleted_files(volume: VolumeStatus) -> None:
 force_option = click.option("--force", is_flag=True, help="Skip availability checks; safety checks still apply.")
 
 
-def backups(
-    state: ClusterStatus, volume: VolumeStatus, server: str, *, nodes: Collection[str] = (), label_format: int = 0
-) -> tuple[str, ...]:
-    """Which nodes could take the volume over from `server`: of `nodes`, if there are any, and only those that can read
-    a label of that format. Its present server is one of them, unless it is to get no volumes."""
+def backups(state: ClusterStatus, volume: VolumeStatus, server: str, *, nodes: Collection[str] = ()) -> tuple[str, ...]:
+    """Which nodes could take the volume over from `server`: of `nodes`, if there are any. Its present server is one of
+    them, unless it is to get no volumes."""
 
     def able(node: MemberStatus) -> bool:
         leaves = node.name == volume.server and not node.unfit and not node.standby
         listed = node.name in nodes or not nodes
-        return (leaves or node.name in volume.ready) and listed and node.label_format >= label_format
+        return (leaves or node.name in volume.ready) and listed
 
     return tuple(node.name for node in state.nodes if node.name != server and able(node))
 

@@ -13,7 +13,7 @@ from fencing.mirror import members
 from fs.mount.superblock import CheckOutcome
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, wait_until
-from hactl.cli.disks.orders import await_the_rest, order_the_rest
+from hactl.cli.disks.orders import follow, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.change import look, wait_for_volume
 from hactl.cli.volume.handles import announced_generation
@@ -129,7 +129,7 @@ def _agree(question: str, *, yes: bool, planning: bool) -> None:
 
 
 def _stop(name: str) -> None:
-    order_stop(name, look(name)[0].term, force=False, written_at=None, timeout_s=STEP_S)
+    order_stop(name, force=False, written_at=None, timeout_s=STEP_S)
 
 
 def _check(name: str, config: Path, *, yes: bool) -> None:
@@ -150,9 +150,9 @@ def _withdraw_former_disks(volume: VolumeStatus, wwids: Collection[str]) -> None
 
 
 def _finish(volume: VolumeStatus) -> None:
-    is_ordered = order_the_rest(volume.name)
+    order_the_rest(volume.name)
     if volume.wanted == Wanted.STARTED:
-        await_the_rest(volume, is_ordered)
+        follow(volume)
 
 
 @click.command("force")

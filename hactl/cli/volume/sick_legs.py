@@ -16,12 +16,10 @@ from hactl.volume.offline.disks import wwid_or_name
 
 
 def _served_mirror(name: str) -> tuple[str, VolumeStatus]:
-    state, volume = look(name)
-    server = able_server(state, volume)
+    volume = look(name)[1]
+    server = able_server(volume)
     if not volume.mirror:
         fail("this command requires a volume with --stack mirror", Exit.USAGE)
-    if volume.comparison is None:
-        fail(f"{server} or this node runs an older release, which lacks this command", Exit.REFUSED)
     return server, volume
 
 
@@ -78,7 +76,6 @@ def volume_retry_leg(name: str, leg: str, overwrite: bool, yes: bool, planning: 
 
 
 def _differs(volume: VolumeStatus) -> bool:
-    """A primary that names no suspect may run an older release, which would ignore the order to overwrite."""
     return bool(volume.comparison and volume.comparison.suspect)
 
 

@@ -41,7 +41,7 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
 
     Example: hactl volume stop v1
     """
-    state, before = look(name)
+    before = look(name)[1]
     if before.state == VolumeState.STOPPED:  # Only the leader knows of a start for which no node is ready.
         withdrawn = not planning and call(StopVolume(volume=name)).withdrawn
         if (known := stop_state(name)).recorded and not known.holders:
@@ -56,9 +56,9 @@ def volume_stop(name: str, force: bool, planning: bool, timeout_s: float) -> Non
     Plan(steps=(leave, "its disk stays reserved"), stall=stall).agree(planning=planning)
     written_at = None
     with suppress(HaError):  # first, so that it stays stopped if its server fails before it has left
-        set_volume(able_server(state, before), ChangeSettings(volume=name, wanted=Wanted.STOPPED))
+        set_volume(able_server(before), ChangeSettings(volume=name, wanted=Wanted.STOPPED))
         written_at = before.epoch
-    stop = order_stop(name, state.term, force=force, written_at=written_at, timeout_s=timeout_s)
+    stop = order_stop(name, force=force, written_at=written_at, timeout_s=timeout_s)
     if stop.holders or not _is_written(stop, written_at):
         _record_stop(name, stop, force)
     click.echo(f"volume {name} is stopped; its disk stays reserved. Start it with `hactl volume start {name}`")
@@ -69,20 +69,15 @@ def _is_written(stop: StopState, written_at: int | None) -> bool:
     return written_at is not None and max(stop.epoch, stop.epoch_meant) == written_at
 
 
-def order_stop(name: str, term: int, *, force: bool, written_at: int | None, timeout_s: float) -> StopState:
+def order_stop(name: str, *, force: bool, written_at: int | None, timeout_s: float) -> StopState:
     """Returns when no node holds the volume, or with `force`, when those that hold it are stuck."""
     call(StopVolume(volume=name))
     hung_at = time.monotonic() + min(HUNG_S, timeout_s / 2)
     volume: VolumeStatus | None = None  # It is None until the nodes have reported to a new leader.
 
     def read() -> StopState:
-        nonlocal term, volume
-        state = call(GetStatus())
-        volume = next((each for each in state.volumes if each.name == name), None)
-        if state.term != term:  # A leader of 0.2.0 does not know the orders of its predecessor.
-            with suppress(HaError):
-                call(StopVolume(volume=name))
-                term = state.term
+        nonlocal volume
+        volume = next((each for each in call(GetStatus()).volumes if each.name == name), None)
         return stop_state(name)
 
     def done(stop: StopState) -> bool:

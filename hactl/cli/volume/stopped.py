@@ -11,7 +11,7 @@ import click
 from fencing.errors import some
 from fs.mount.superblock import FILE_SYSTEMS, CheckOutcome
 from fs.stack import KINDS
-from hactl.cli.changes import changing, in_history, unchanged
+from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.disks.relay import RelayableCommand, may_relay, run_on
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
@@ -120,10 +120,7 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     try:
         stopped = find_stopped(name, config)
     except NoDisksSeen:
-        # Only the history knows what an older release has removed.
-        if all(volume.name != name for volume in known) and (
-            stop_state(name).removed or in_history("volume", "remove", name)
-        ):
+        if all(volume.name != name for volume in known) and stop_state(name).removed:
             unchanged(f"volume {name} is already removed")
         volume = named("volume", name, known)
         if may_relay() and (ready := stop_state(name).ready):

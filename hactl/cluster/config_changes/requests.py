@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
 from dataclasses import asdict, replace
 
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.messages import Report
 from hactl.cluster.placement.copies import removal_blocker
 from hactl.config.files import ConfigFile
 from hactl.config.review import mistakes
@@ -30,8 +28,6 @@ from nodewatch.config.timing import BridgeTiming
 from nodewatch.consensus.membership import Change
 from nodewatch.ipc.view import View
 
-_FORMAT_OF_0_5 = 12
-
 
 def next_change(cluster: ClusterConfig) -> Change:
     """Returns the change to the next version, without its contents."""
@@ -42,7 +38,7 @@ def change_for(files: ConfigFile, request: ConfigRequest, view: View, facts: Clu
     """Raises RequestRefused, or the errors of `ConfigFile`."""
     match request:
         case AddNode():
-            return _addition(files, request, view, facts)
+            return _addition(files, request, view)
         case RemoveNode():
             return _removal(files, request.node, view, facts, bool(request.force))
         case RotateKey():
@@ -50,9 +46,7 @@ def change_for(files: ConfigFile, request: ConfigRequest, view: View, facts: Clu
         case SetTiming():
             return _new_timing(files, request, view, facts)
         case SetAddresses() | SetSettings():
-            _require_all(view, facts, lambda report: report.ordered_luns is not None)
-            if isinstance(request, SetSettings) and "cluster.floating_ip_link" in request.settings:
-                _require_all(view, facts, _edits_like_this_release)
+            _require_all(view, facts)
             change = edit_of(files.cluster, request)
             refuse_mistakes(files.cluster, files.next(change))
             return change
@@ -77,40 +71,17 @@ def refuse_mistakes(before: ClusterConfig, after: ClusterConfig) -> None:
         raise ConfigFileError(f"{min(new)}. Nothing was changed")
 
 
-def _require_all(view: View, facts: ClusterFacts, supports: Callable[[Report], bool]) -> None:
+def _require_all(view: View, facts: ClusterFacts) -> None:
     for name, node in sorted(view.nodes.items()):
         report = facts.nodes[name].report if name in facts.nodes else None
-        if node.state != "alive" or report is None or not supports(report):
-            raise RequestRefused(f"{name} is unreachable, only votes or runs an older release, so it cannot follow")
+        if node.state != "alive" or report is None:
+            raise RequestRefused(f"{name} is unreachable or only votes, so it cannot follow")
 
 
-def _edits_like_this_release(report: Report) -> bool:
-    """0.5.0 is the first release that can set `floating_ip_link`, and add or remove a fence agent with its node."""
-    return report.label_format >= _FORMAT_OF_0_5
-
-
-def _require_agent_edits(cluster: ClusterConfig, facts: ClusterFacts, leaving: str = "") -> None:
-    """An older node would be left behind at the previous version."""
-    for name in (node.name for node in cluster.nodes if not node.votes_only and node.name != leaving):
-        report = facts.nodes[name].report if name in facts.nodes else None
-        if report is None or not _edits_like_this_release(report):
-            raise RequestRefused(
-                f"{name} is unreachable or runs an older release, so it may be unable to change a fence agent with its "
-                "node; see `hactl upgrade --check`. Nothing was changed"
-            )
-
-
-def _addition(files: ConfigFile, request: AddNode, view: View, facts: ClusterFacts) -> Change:
+def _addition(files: ConfigFile, request: AddNode, view: View) -> Change:
     cluster = files.cluster
     change = addition(cluster, request)
     after = change.applied(cluster)
-    if change.settings:
-        _require_agent_edits(cluster, facts)
-    if after.non_voters and not cluster.non_voters:
-        older = [name for name, node in facts.nodes.items() if node.report is None or not node.report.deltas]
-        if older:
-            what = f"the new node would not vote, and {', '.join(older)} may run a release without that feature"
-            raise RequestRefused(f"{what}; see `hactl upgrade --check`")
     if request.force:
         return change
     if change.add is not None and change.add.number in {known.remove for known in files.changes.values()}:
@@ -142,8 +113,6 @@ def _removal(files: ConfigFile, name: str, view: View, facts: ClusterFacts, forc
     if node.state != "alive" and not (node.confirmed and node.safe_in_ms == 0):
         raise RequestRefused(f"{name} is unreachable, and may still serve for a moment; try again", RefusalCode.BUSY)
     cluster = files.cluster
-    if cluster.fencing.agent(name):
-        _require_agent_edits(cluster, facts, leaving=name)
     if name in cluster.non_voters:
         return replace(next_change(cluster), remove=files.config.numbers[name])
     left = len(_alive(view) - cluster.non_voters - {name})
@@ -172,7 +141,7 @@ def _new_key(files: ConfigFile, view: View) -> Change:
 def _new_timing(files: ConfigFile, request: SetTiming, view: View, facts: ClusterFacts) -> Change:
     if isinstance(files.cluster.timing, BridgeTiming):
         raise RequestRefused("the timing is already being changed")
-    _require_all(view, facts, lambda report: report.directives is not None)
+    _require_all(view, facts)
     if any(type(value) is not int for value in request.values.values()):
         raise RequestRefused("timing values are whole numbers")
     present = asdict(files.cluster.timing)

@@ -29,9 +29,6 @@ def require_storage_orders(facts: ClusterFacts) -> None:
     for name, report in facts.working():
         if report is None:
             raise RequestRefused(f"{name} has not reported yet. Nothing was changed", RefusalCode.BUSY)
-        if report.ordered_luns is None:
-            text = f"{name} runs an older release; finish the upgrade first. Nothing was changed"
-            raise RequestRefused(text, RefusalCode.OLDER_RELEASE)
 
 
 def shared_disk(request: ShareDisk, facts: ClusterFacts) -> Directive:

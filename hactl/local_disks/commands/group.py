@@ -91,7 +91,9 @@ def disk_set_network(network: str) -> None:
     for node, wwid in moving:
         call(ShareDisk(wwid=wwid, on=True, node=node, address=addresses[node], network=network, relocate=True))
     served = [volume for volume in state.volumes if volume.hosts and volume.server]
-    for volume in [volume for volume in served if order_the_rest(volume.name, volume.hosts)]:
+    for volume in served:
+        order_the_rest(volume.name, volume.hosts)
+    for volume in served:
         follow(volume)
     if not moving:
         unchanged(f"no local disk is shared outside {network}")

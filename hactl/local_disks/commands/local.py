@@ -113,8 +113,6 @@ def check(
     found = [_claim(disk, replace(claim, dry_run=True)) for disk in disks]
     legs = [(disk, claimed) for disk, claimed in zip(disks, found, strict=True) if disk.device]
     for disk, claimed in legs:
-        if claim.overwrite and claimed.erased is None:
-            _require_empty(disk, claim)
         if claimed.sector_bytes != (wanted := sector_bytes or legs[0][1].sector_bytes):
             what = f"{disk} has sectors of {claimed.sector_bytes} bytes, and the other leg has {wanted}"
             fail(f"{what}. Nothing was changed", Exit.REFUSED)
@@ -130,16 +128,6 @@ def leg_addresses(disks: Sequence[NodeDisk], found: Sequence[ClaimedDisk]) -> di
 
 def erasures(disks: Sequence[NodeDisk], found: Sequence[ClaimedDisk]) -> list[str]:
     return [erasure(disk, claimed.erased) for disk, claimed in zip(disks, found, strict=True) if claimed.erased]
-
-
-def _require_empty(disk: NodeDisk, claim: ClaimDisk) -> None:
-    try:
-        _claim(disk, replace(claim, overwrite=False, dry_run=True))
-    except RequestRefused as error:
-        raise RequestRefused(
-            f"{disk} is not empty, and hactld on {disk.node} or on this node is too old to tell whether a volume needs "
-            "it. Upgrade that node first. Nothing was changed"
-        ) from error
 
 
 def _claim(disk: NodeDisk, claim: ClaimDisk) -> ClaimedDisk:

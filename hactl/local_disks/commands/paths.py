@@ -98,7 +98,7 @@ def path_findings(answers: PathAnswers) -> Iterator[HostFinding]:
             yield HostFinding(check=finding.check, weight=weight, nodes=(node,), says=finding.says, to_do=finding.to_do)
     for node, reason in answers.items():
         if isinstance(reason, str):
-            says = f"its storage paths were not tested, and it may run an older release ({reason})"
+            says = f"its storage paths were not tested ({reason})"
             to_do = "run `hactl doctor` when all nodes are running and upgraded"
             yield HostFinding(check=PathCheck.UNKNOWN, weight=Weight.NOTE, nodes=(node,), says=says, to_do=to_do)
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import click
 
-from fencing.label import SINCE
 from hactl.cli.client import Exit, fail, named
 from hactl.cli.options import confirm
 from hactl.cli.volume.change import is_stopped, look
@@ -34,10 +33,6 @@ def ask(
         if server is None and verb in ("list", "measure", "remove"):
             where += f": run `hactl volume stop {volume}`, then repeat this"
         fail(f"volume {volume} is {where}. Nothing was changed", Exit.REFUSED)
-    if named("node", server, state.nodes).label_format < SINCE["snapshots"]:  # it would not even answer
-        fail(f"{server} runs an older release without snapshots. Nothing was changed", Exit.REFUSED)
-    if verb == "measure" and named("node", server, state.nodes).label_format < SINCE["protect_days"]:
-        verb = "list"
     request = ManageSnapshots(node=server, volume=volume, verb=verb, name=name, keep=keep, tag=tag, spare=spare)
     return call(request, WAIT_S)
 
@@ -55,7 +50,7 @@ def removal(cause: str, names: Sequence[str]) -> tuple[str, ...]:
 
 
 def asks(*, yes: bool) -> bool:
-    """Scripts for earlier releases expect no question, so only a person at a terminal gets one."""
+    """Scripts expect no question, so only a person at a terminal gets one."""
     return not yes and _is_terminal()
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from fencing.errors import some
-from fencing.label import SINCE, UNPROTECTED, Label
+from fencing.label import UNPROTECTED, Label
 from fs.mount.snapshots import name_at
 from fs.mount.thin import schedule
 from fs.mount.thin.catalog import RESTORE
@@ -31,7 +31,7 @@ from hactl.cli.volume.change import (
     set_volume,
     wait_for_volume,
 )
-from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days, refuse_older_nodes
+from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days
 from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped
@@ -64,7 +64,6 @@ def snapshot_enable(volume: str, planning: bool, config: Path) -> None:
         )
     if stopped.luns.label.stack.startswith("lvm") and stopped.list_snapshots():
         fail(f"remove the classic snapshots of volume {volume} first. Nothing was changed", Exit.REFUSED)
-    refuse_older_nodes(SINCE["thin"], "the snapshot layer")
     stopped.require_snapshot_tools()
     steps = (f"the next primary converts the volume, and keeps the snapshots {schedule.DEFAULT}. {SNAPSHOT_COST}",)
     Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
@@ -94,7 +93,7 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], yes: bool, planning
     if not "".join(periods).strip(", "):
         fail("give a schedule such as hourly=24, or none", Exit.USAGE)
     wanted = checked_schedule(" ".join(periods))
-    state, before = look(volume)
+    before = look(volume)[1]
     if (before.snapshot_schedule or "") == wanted:
         unchanged(f"volume {volume} already has this schedule")
     rows = []
@@ -111,7 +110,7 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], yes: bool, planning
     if is_stopped(before):
         change_stopped(change, config)
     else:
-        set_volume(able_server(state, before, SINCE["thin"]), change)
+        set_volume(able_server(before), change)
     wait_for_volume(volume, lambda now: now.snapshot_schedule == wanted, READ_BACK_S)
     click.echo(f"the snapshot schedule of volume {volume} is {wanted or 'none'}")
 

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import click
 
-from fencing.label import ADAPTIVE_FORMAT, SINCE
 from fs.model import PROTECT_DAYS_MAX
 from fs.mount.thin.protection import DEFAULT_TAG, TAG
 from hactl.cli.changes import changing, end_with_plan, unchanged
@@ -22,9 +21,10 @@ from hactl.cli.volume.change import (
     set_volume,
     wait_for_volume,
 )
-from hactl.cli.volume.create import refuse_older_nodes
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.protocol.changes import ChangeSettings
+from hactl.protocol.client import call
+from hactl.protocol.nodes import GetOtherReleases, refuse_mixed_releases
 from hactl.snapshots.commands.calls import ask
 
 tag_option = click.option(
@@ -52,13 +52,13 @@ def snapshot_protect(volume: str, days: int | None, adaptive: bool, planning: bo
     """
     if adaptive == (days is not None):
         fail("give either --days or --adaptive", Exit.USAGE)
-    state, before = look(volume)
+    before = look(volume)[1]
     if before.snapshot_schedule is None:
         fail(f"volume {volume} does not have the snapshot layer. Nothing was changed", Exit.REFUSED)
     if (before.protect_days, before.adaptive_protection) == (days, adaptive):
         unchanged(f"volume {volume} already has this protection")
-    label_format = ADAPTIVE_FORMAT if adaptive else SINCE["protect_days"]
-    refuse_older_nodes(label_format, "adaptive protection" if adaptive else "protected snapshots")
+    if adaptive:
+        refuse_mixed_releases(call(GetOtherReleases()), "adaptive protection")
     how = "adaptively" if adaptive else f"for {days} days" if days else "only while held or read"
     step = f"snapshots of volume {volume} are protected {how}"
     able = before.ready if before.is_served else None
@@ -67,7 +67,7 @@ def snapshot_protect(volume: str, days: int | None, adaptive: bool, planning: bo
     if is_stopped(before):
         change_stopped(change, config)
     else:
-        set_volume(able_server(state, before, label_format), change)
+        set_volume(able_server(before), change)
     wait_for_volume(volume, lambda now: (now.protect_days, now.adaptive_protection) == (days, adaptive), READ_BACK_S)
     click.echo(step)
 

@@ -28,7 +28,6 @@ from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 
 FAILURES = (FencingError, FsError, HaError, HandleLost, OSError)
-OLDER_RELEASE = "some nodes may run a release that does not support this"
 
 
 @dataclass
@@ -39,8 +38,6 @@ class LunChanges(ABC):
     executor: Executor
     listed: Callable[[], Mapping[str, str]]
     """Returns the device of every LUN that this node sees, by WWID."""
-    all_read: Callable[[int], bool | None]
-    """Returns whether all nodes can read labels of this format."""
     left: frozenset[str] = frozenset()
     """The other LUNs on which the last scan found a label of the volume."""
     _progress: str = ""

@@ -14,14 +14,14 @@ from fencing.acquisition.handle import Handle, label_of
 from fencing.devices._disk import MIB, open_lun
 from fencing.devices._partitions import partition_disk
 from fencing.errors import some
-from fencing.label import SINCE, Label
+from fencing.label import Label
 from fs._service import VolumeService
 from fs.mount._file_system import Assembly
 from fs.stack import KINDS, Stack
 from hactl.background import in_pool
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import AddLeg, LunEdit, LunRequest, RemoveLeg
-from hactl.volume.changes.interface import OLDER_RELEASE, size_if_empty
+from hactl.volume.changes.interface import size_if_empty
 from hactl.volume.changes.mirror import LegChanges
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror.change_rules import under_way
@@ -53,8 +53,6 @@ class LunSetChanges(LegChanges):
         return label is not None and set(label.wwids) != self.storage.taken
 
     async def _change_luns(self, new: Sequence[str], old: str) -> None:
-        if not self.all_read(SINCE["joining"]):
-            raise RequestRefused(OLDER_RELEASE)
         async with self._one_at_a_time:
             label = self.storage.disk.label
             if label is None:

@@ -99,7 +99,7 @@ class Adoption:
                 scope=scope,
                 old_lease_s=old_lease_s,
             )
-        if len(to_json(label).encode()) > PAYLOAD_BYTES_MAX[label.format] - LABEL_RESERVE_BYTES:
+        if len(to_json(label).encode()) > PAYLOAD_BYTES_MAX - LABEL_RESERVE_BYTES:
             what = f"{len(label.exports)} exports and {len(label.data_map)} segments do not fit in the label"
             raise RequestRefused(f"{what}: replace single hosts by networks or netgroups. Nothing was changed")
         return label

@@ -30,8 +30,6 @@ class GateKeeper:
     """The gates that the last view showed as open."""
     _nfsd_started_ms: dict[str, int] = field(default_factory=dict)
     """On node watch's clock. An adopted nfsd has no entry."""
-    _given_ms: dict[str, int] = field(default_factory=dict)
-    """When each gate was last registered."""
     _token: int = 0
 
     def note(self) -> frozenset[str]:
@@ -42,14 +40,6 @@ class GateKeeper:
         before, self._open = self._open, frozenset(name for name, state in view.gates.items() if state == "open")
         if self._connected_s is None:
             self._connected_s, before = asyncio.get_running_loop().time(), frozenset(view.gates)
-        if view.gates_expired is None:
-            # An older node watch cannot say for how long a gate is closed, and would open it again automatically.
-            for volume in before - self._open:
-                if volume in view.gates and view.made_ms - self._given_ms.get(volume, -REGRACE_MS) < REGRACE_MS:
-                    self._open |= {volume}  # It shows an open gate as closed for a moment after a new registration.
-                else:
-                    self._nfsd_started_ms.pop(volume, None)
-                    self.nodewatch.ungate(volume)
         return self._open - before
 
     def nfsd_started(self, volume: str) -> None:
@@ -60,7 +50,7 @@ class GateKeeper:
         view, started_ms = self.nodewatch.view, self._nfsd_started_ms.get(volume)
         if view is None or (started_ms is not None and view.made_ms - started_ms < FIRST_OPEN_MS):
             return False  # What the view lists concerns an earlier nfsd.
-        return volume not in self._open if view.gates_expired is None else volume in view.gates_expired
+        return volume in (view.gates_expired or ())
 
     def admits(self, volume: str) -> bool:
         """Returns whether clients are known to get through. After hactld hung, its view is old. Any thread."""
@@ -83,15 +73,15 @@ class GateKeeper:
 
     async def proves_lease(self, *, claimed: bool) -> bool:
         """Returns whether a majority acknowledges a heartbeat that leaves after this call. Unlike `leased`, it does not
-        trust this host's clock, which may have been stopped. An older node watch cannot tell."""
-        if (view := self.nodewatch.view) is None or view.proven is None:
-            return view is not None
-        token = self._token = max(self._token + 1, view.proven + 1, clock_ms())
+        trust this host's clock, which may have been stopped."""
+        if (view := self.nodewatch.view) is None:
+            return False
+        token = self._token = max(self._token + 1, (view.proven or 0) + 1, clock_ms())
         with contextlib.suppress(TimeoutError, NodeWatchUnreachable):
             self.nodewatch.prove(token, claimed=claimed)
             async with asyncio.timeout(self.wait_s):
                 while (view := self.nodewatch.view) is not None and not view.revoked:
-                    if view.proven is not None and view.proven >= token:
+                    if (view.proven or 0) >= token:
                         return view.lease_left_ms > 0
                     self._changed.clear()
                     await self._changed.wait()
@@ -101,7 +91,6 @@ class GateKeeper:
         """Returns False if the gate has expired, and so stays closed until nfsd is restarted."""
         if self.expired(volume):
             return False
-        self._given_ms[volume] = clock_ms()
         self.nodewatch.gate(
             volume,
             gate.fd,
@@ -118,7 +107,7 @@ class GateKeeper:
         return self.is_open(volume) and not self.expired(volume)
 
     async def limit(self, volume: str, open_s: float) -> bool:
-        """Has node watch close the gate after this time. Returns whether it confirms that; an older one cannot."""
+        """Has node watch close the gate after this time. Returns whether it confirms that."""
         self.nodewatch.limit_gate(volume, clock_ms() + int(open_s * 1000))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LIMIT_S):

@@ -243,8 +243,8 @@ class FencedDisk:
         """After the unmount."""
 
     def update(self, change: Callable[[Label], Label], *, copies: int = COPIES) -> Label:
-        """Changes the label, which only the owner can write. An older hactl refuses a disk with one copy that it cannot
-        read, so a change of the format is written to both. `change` must give the same when it is repeated."""
+        """Changes the label, which only the owner can write. The previous release refuses a disk with one copy that it
+        cannot read, so a change of the format goes to both. `change` must give the same when it is repeated."""
         if self.handle is None:
             raise HandleLost(f"volume {self.volume}: cannot change its label without holding the reservation")
         with self._writing_labels:
@@ -253,9 +253,7 @@ class FencedDisk:
         return label
 
     def note(self, change: Callable[[Label], Label]) -> Label:
-        """What an older hactl must know, or not read: where hactl's records of the clients are, and whether there are
-        snapshots. It refuses a disk with one copy of the label that it cannot read, so both must say it. The next
-        hactld of this boot must know it before it reads a disk."""
+        """As `update`, for what the next hactld of this boot must know before it reads a disk."""
         label = self.update(change)
         self.records.hold(self.volume, replace(self.records.held(self.volume)[self.volume], label=label))
         return label

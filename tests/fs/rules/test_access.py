@@ -2,7 +2,6 @@
 
 import pytest
 
-from fencing.label import format_of
 from fs.rules.access import Access, as_chosen, chosen
 
 
@@ -54,20 +53,6 @@ def test_a_label_from_before_there_were_options_keeps_its_meaning() -> None:
 def test_what_is_wrong_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
         chosen(text)
-
-
-@pytest.mark.parametrize(
-    ("written", "version"),
-    [
-        ("10.0.0.0/8,rw,sync,secure,sec=sys:krb5p,manage_gids", 3),
-        ("fd00::1,xprtsec=tls", 5),
-        ("10.0.0.0/8,no_dormancy", 7),
-        *((f"10.0.0.0/8,{new}", 8) for new in ("insecure", "all_squash", "anonuid=1", "xprtsec=mtls", "nordirplus")),
-        *((name, 8) for name in ("a.example", "cafe.de", "*", "@group")),
-    ],
-)
-def test_only_what_older_releases_cannot_read_needs_the_new_label_format(written: str, version: int) -> None:
-    assert format_of("10.0.0.50/8", [chosen(written)]) == version
 
 
 def test_clients_behind_nat_rule_out_dormancy() -> None:

@@ -16,7 +16,7 @@ from hactl.protocol import client
 @pytest.fixture
 def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """A socket that answers each verb with what the test puts in, as hactld would."""
-    answers: dict[str, Any] = {}
+    answers: dict[str, Any] = {"other-releases": {"ok": True, "result": {}}}
     unknown = {"ok": False, "kind": "HaError", "error": "this hactld has no such verb"}
     path = str(tmp_path / "s")
     server = socket.socket(socket.AF_UNIX)

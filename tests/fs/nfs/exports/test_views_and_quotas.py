@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from fencing.label import format_of
 from fs.nfs.exports import views
 from fs.nfs.exports.channel import ServedExports, export_reply, no_facts
 from fs.rules import syntax
@@ -95,7 +94,6 @@ def test_the_place_of_snapshots_survives_the_label_and_an_import_that_does_not_n
     table = syntax.with_exports(syntax.table_of((), ()), [replace(first, snapshots=syntax.checked_snapshots(place))])
     fields = syntax.fields_of(table)
     assert syntax.table_of(*fields).at(path).snapshots == place
-    assert (format_of("", *fields) == 12) == (place != "inside")
     assert syntax.import_file(f"{path} *(ro)", present=table.exports).exports[0].snapshots == place
     assert syntax.import_file(f"{path} *(snapshots=inside)", present=table.exports).exports[0].snapshots == "inside"
 
@@ -126,7 +124,7 @@ def test_a_quota_survives_the_label_and_an_import_that_does_not_name_it(text, mi
     assert syntax.checked_quota(text) == mib << 20
     table = syntax.table_of((), [f"/ -fsid=0,quota={text.replace(' ', '')} 10.0.0.0/24(rw)"])
     fields = syntax.fields_of(table)
-    assert syntax.table_of(*fields).at("/").quota == mib << 20 and (format_of("", *fields) == 11) == bool(mib)
+    assert syntax.table_of(*fields).at("/").quota == mib << 20
     assert syntax.import_file("/ *(ro)", present=table.exports).exports[0].quota == mib << 20
 
 
