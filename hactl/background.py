@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from fs.kernel.threads._pool import POOL
 
 _log = logging.getLogger(__name__)
-_failed: ContextVar[set[str]] = ContextVar("what has failed within run_until")
+_failed: ContextVar[set[str]] = ContextVar("what has failed within the jobs of one owner")
 T = TypeVar("T")
 
 
@@ -42,24 +42,6 @@ class Background:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def repeat(self, what: str, work: Callable[[], Awaitable[None]], every_s: float) -> None:
-        """Forever."""
-        while True:
-            with self.attempt(what):
-                await work()
-            await asyncio.sleep(every_s)
-
-    async def run_until(self, obsolete: asyncio.Event, work: Iterable[Coroutine[Any, Any, None]]) -> None:
-        """Cancels the work when the event is set, forgets its failures, and clears the event."""
-        _failed.set(failed := set[str]())
-        tasks = [asyncio.create_task(part) for part in work]
-        await obsolete.wait()
-        obsolete.clear()
-        for task in tasks:
-            task.cancel()
-        for what in failed:
-            self.failing.pop(what, None)
-
     @contextmanager
     def attempt(self, what: str) -> Iterator[None]:
         """`what` names the work, as in "reading the witness"."""
@@ -81,29 +63,79 @@ class Background:
         return [f"{what} fails on this node: {why}" for what, why in sorted(self.failing.items())]
 
 
-class OnDemand:
-    """Work that runs when it is woken, and never twice at a time. If it is woken while it runs, it runs once more."""
+class JobOwner:
+    """The daemon, a volume or a setting. Its jobs run from `open` until `close`."""
 
-    def __init__(self, background: Background, work: Callable[[], Awaitable[None]]) -> None:
-        self._background, self._work = background, work
+    def __init__(self, background: Background, *, is_open: bool = True) -> None:
+        self.background, self.is_open = background, is_open
+        self.jobs: list[Job] = []
+        self.failed: set[str] = set()
+
+    def open(self) -> None:
+        """Runs every job for the first time."""
+        self.is_open = True
+        for job in self.jobs:
+            job.wake()
+
+    def close(self) -> None:
+        """Cancels the jobs, and forgets their failures."""
+        self.is_open = False
+        for job in self.jobs:
+            job.cancel()
+        for what in self.failed:
+            self.background.failing.pop(what, None)
+
+
+class Job:
+    """Work that runs when it is woken, and again `every_s` after each run. It never runs twice at a time: if it is
+    woken while it runs, it runs once more.
+
+    Each run is an `attempt` of `purpose`. A job without a purpose reports its failures itself. `every_s` may be a
+    function, which returns None while the job has nothing to do."""
+
+    def __init__(
+        self,
+        owner: JobOwner,
+        purpose: str | None,
+        run: Callable[[], Awaitable[None]],
+        every_s: float | Callable[[], float | None] | None = None,
+    ) -> None:
+        self.purpose, self.every_s = purpose, every_s
+        self._owner, self._work = owner, run
         self._task: asyncio.Task[object] | None = None
-        self._is_due = self._is_closed = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_due = False
+        owner.jobs.append(self)
 
     @property
     def is_running(self) -> bool:
         return self._task is not None and not self._task.done()
 
+    def _period_s(self) -> float | None:
+        return self.every_s() if callable(self.every_s) else self.every_s
+
     def wake(self) -> None:
         self._is_due = True
-        if not self.is_running and not self._is_closed:
-            self._task = self._background.start(self._run())
+        if not self.is_running and self._owner.is_open:
+            self.cancel()
+            self._task = self._owner.background.start(self._run())
+
+    def resume(self) -> None:
+        """Wakes a job that had nothing to do, if it has a period again."""
+        if not self.is_running and self._timer is None and self._period_s() is not None:
+            self.wake()
 
     async def _run(self) -> None:
+        _failed.set(self._owner.failed)
         while self._is_due:
             self._is_due = False
-            await self._work()
+            with self._owner.background.attempt(self.purpose) if self.purpose else nullcontext():
+                await self._work()
+        if (period_s := self._period_s()) is not None:
+            self._timer = asyncio.get_running_loop().call_later(period_s, self.wake)
 
-    def close(self) -> None:
-        self._is_closed = True
-        if self._task is not None:
-            self._task.cancel()
+    def cancel(self) -> None:
+        for pending in (self._task, self._timer):
+            if pending is not None:
+                pending.cancel()
+        self._timer = None

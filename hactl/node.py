@@ -17,7 +17,7 @@ from pathlib import Path
 
 from fencing import label
 from hactl import __version__
-from hactl.background import Background
+from hactl.background import Background, JobOwner
 from hactl.cluster import levels, messages
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.config_changes.progress import own_link_test
@@ -33,20 +33,18 @@ from hactl.cluster.placement.succession import FREE_RELIEFS, Responsiveness
 from hactl.cluster.releases import Releases
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
-from hactl.config.local_disks import LocalDisk
 from hactl.config.orders import Orders, from_older_leader, orders_in_force
 from hactl.config.settings import Config
 from hactl.config.storage_orders import ordered_luns, removal, removed_volumes
-from hactl.errors import HaError
-from hactl.local_disks.service import LocalDisks
-from hactl.local_disks.watch import LocalDiskWatch
+from hactl.errors import HaError, RequestRefused
+from hactl.feature import Feature
 from hactl.volume.health.expected import ExpectedVolumes, outdated
 from hactl.volume.health.helper_check import HelperCheck
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import LeaseChanged, VolumePhase, VolumeStep
+from hactl.volume.state_machine import LeaseChanged, VolumeStep
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
@@ -86,9 +84,10 @@ class Node:
     leader: Leader
     changes: Changes
     directives: Directives
-    local_disks: LocalDisks
-    disk_watch: LocalDiskWatch
+    jobs: JobOwner
+    """They begin when the volumes are adopted."""
     before_step: Callable[[], None]
+    features: list[Feature] = field(default_factory=list)
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     responsiveness: Responsiveness = field(default_factory=Responsiveness)
@@ -104,7 +103,6 @@ class Node:
     _resumed: tuple[int, int] = (0, 0)
     """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
     _lease: bool = False
-    _problems: dict[str, messages.ProblemReport] | None = field(default_factory=dict)
     _stopping: frozenset[str] = frozenset()
     """The nodes whose last report announced a shutdown. Their disks outlast their hactld by a moment."""
     _withheld: frozenset[str] = frozenset()
@@ -124,6 +122,10 @@ class Node:
     def leads(self) -> bool:
         return self.view.leader == self.config.me
 
+    def require_leadership(self) -> None:
+        if not self.leads:
+            raise RequestRefused(f"{self.config.me} is no longer the leader; try again")
+
     async def connect(self, socket: Path) -> None:
         """Raises NodeWatchUnreachable, or HaError if node watch took this host for another node when it started."""
         await self.nodewatch.connect(str(socket))
@@ -138,7 +140,8 @@ class Node:
     def on_view(self, view: View) -> None:
         self.freshness.note(view, self.clock.now_ms())
         self.members.note_ended(view.nodes)
-        self.local_disks.on_view(view)
+        for feature in self.features:
+            feature.on_view(view)
         self.volumes.follow_gates(view)
         if view.restore_token in (None, f"{self.boot}.{self._restores}"):
             self._restoring = frozenset()
@@ -166,7 +169,8 @@ class Node:
                 self.directives.learn(message.directives or {})
                 if node is not None and self.members.add(sender, node.generation, message):
                     self.releases.note(sender, message.version)
-                    self.local_disks.on_report(sender, message)
+                    for feature in self.features:
+                        feature.on_report(sender, message)
                     self.note_stopping(sender, message.stopping)
             case Assign():
                 self._take_assign(sender, message)
@@ -176,6 +180,11 @@ class Node:
                 self.changes.take(sender, message, self.view)
             case TakeoverFinished() | HistoryQuery():
                 self.replica.take(sender, message)
+
+    def on_directives(self) -> None:
+        self.changed()
+        for feature in self.features:
+            feature.on_directives()
 
     def _take_assign(self, sender: str, assign: Assign) -> None:
         """An assignment of an older term is ignored: the new leader relies on that."""
@@ -260,6 +269,8 @@ class Node:
 
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
+        for feature in self.features:
+            feature.before_report()
         self._follow_shutdowns()
         self._reuses_reports &= not repeat
         self._renew_report()
@@ -326,7 +337,7 @@ class Node:
         term, assign = self.view.term, self._assign
         unfit = self.state_check.trouble or self.helper_check.trouble
         unseen = self.expected.unseen(self.volumes.seen)
-        return Report(
+        report = Report(
             boot=self.boot,
             host_boot=self.host_boot,
             term=term,
@@ -346,25 +357,17 @@ class Node:
             directives=self.directives.known,
             directives_stored=self.directives.are_stored,
             stopping=self.config.me in self._stopping,
-            disk_troubles=self.local_disks.troubles | self.disk_watch.troubles,
-            disk_devices=self.local_disks.devices if self.local_disks.known() else None,
-            lost_disks=self.local_disks.lost or None,
-            disk_addresses=self.local_disks.new_addresses or None,
-            addresses=self.local_disks.own_addresses,
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
-            kept_secrets=self.local_disks.kept_secrets,
             relieves=True,
             slow=self._is_slow(),
-            problems=self._problems,
         )
-
-    def share_problems(self, problems: dict[str, messages.ProblemReport] | None) -> None:
-        """The next report includes them."""
-        self._problems = problems
+        for feature in self.features:
+            report = feature.add_to_report(report)
+        return report
 
     def _can_use(self, wwid: str) -> bool:
-        return wwid in self.volumes.node.devices and not self.local_disks.has_outdated_session(wwid)
+        return wwid in self.volumes.node.devices and not self.volumes.node.has_outdated_session(wwid)
 
     def restore(self, name: str) -> None:
         self._restoring |= {name}
@@ -418,12 +421,6 @@ class Node:
         assign = self._assign
         return assign.volumes if assign is not None and self.view.leader and assign.term == self.view.term else {}
 
-    def held_labels(self) -> list[label.Label]:
-        """Returns the labels of the volumes that this node holds or is taking. Any thread may call this."""
-        volumes = list(self.volumes.seen.values())
-        held = (volume for volume in volumes if volume.runtime.machine.phase is not VolumePhase.STANDBY)
-        return [volume.storage.disk.label or volume.label for volume in held]
-
     def other_releases(self) -> dict[str, str]:
         return self.releases.differing(self.view.nodes.keys() - self.config.votes_only)
 
@@ -435,11 +432,6 @@ class Node:
         outdated = self.freshness.catching_up(now_ms) | self.updates.behind
         reports = ((name, each.volumes.get(volume)) for name, each in self.members.of_working_nodes(self.view.nodes))
         return {name: each.link for name, each in reports if each and each.link and name not in outdated}
-
-    def is_offered(self, disk: LocalDisk) -> bool:
-        """Whether the other node that has this disk works, and reports no fault of it."""
-        report = dict(self.members.of_working_nodes(self.view.nodes)).get(disk.node)
-        return report is not None and not report.stopping and disk.wwid not in (report.disk_troubles or {})
 
     async def veto_reason(self, volume: str, step: VolumeStep) -> str:
         """Why this node must not begin to write the volume now; "" = it may.

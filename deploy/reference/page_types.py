@@ -14,7 +14,8 @@ from hactl.cli.volume.exports import ExportRow
 from hactl.notify.requests import DeliveryRow
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.status import WatchedStatus
-from hactl.protocol.volumes import SnapshotRow, VolumeClient
+from hactl.protocol.volumes import VolumeClient
+from hactl.snapshots.requests import SnapshotRow
 
 READ = (WatchedStatus, HistoryEntry, ExportRow, VolumeClient, SnapshotRow, BackupRow, ChangeResult, DeliveryRow)
 SCALARS = {str: "string", int: "number", float: "number", bool: "boolean", NoneType: "null"}

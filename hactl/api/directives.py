@@ -95,11 +95,6 @@ async def store_details(node: Node, subject: str, details: str) -> DirectiveIssu
     return issued
 
 
-def leader_is_too_old(node: Node) -> bool:
-    leader = node.facts().nodes.get(node.view.leader or "")
-    return leader is not None and _is_too_old(leader.report)
-
-
 def _is_too_old(report: Report | None) -> bool:
     return report is not None and report.directives is None
 

@@ -10,12 +10,14 @@ from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from fs.address._floating_ip import host_interfaces, who_has
+from hactl.api.routing import Router
 from hactl.errors import HaError
-from hactl.protocol.volumes import RECORD_STOP_S, NodeNetworks
+from hactl.protocol.handling import handler
+from hactl.protocol.volumes import RECORD_STOP_S, NodeNetworks, ProbeAddress, ProbeFromNode, WriteStop
 
 HACTL = (sys.executable, "-P", "-m", "hactl.cli.main")
 
@@ -24,17 +26,34 @@ HACTL = (sys.executable, "-P", "-m", "hactl.cli.main")
 class Errands:
     """All methods run on the event loop, and raise HaError or OSError. `config` is the path of hactl.toml."""
 
+    router: Router
     config: Path
     hactl: Sequence[str] = HACTL
     _probing: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "address-probe"))
 
-    async def probe_address(self, address: str) -> NodeNetworks:
-        """Returns what this node knows of a floating IP that an administrator wants to use."""
-        return await asyncio.get_running_loop().run_in_executor(self._probing, _probe, address)
+    @handler
+    async def probe_from_all(self, request: ProbeAddress) -> dict[str, NodeNetworks]:
+        nodes = self.router.node.config.cluster.nodes
+        found = await asyncio.gather(*(self._networks(node.name, request.address) for node in nodes))
+        return {
+            node.name: replace(networks, heartbeat_addresses=node.addresses)
+            for node, networks in zip(nodes, found, strict=True)
+        }
 
-    async def record_stop(self, volume: str, force: bool) -> None:
-        """Writes "stopped" to the label of a volume that no node holds."""
-        await self._run("record-stop", *["--force"] * force, "--", volume)
+    async def _networks(self, name: str, address: str) -> NodeNetworks:
+        seen = self.router.node.view.nodes.get(name)
+        if seen is not None and seen.state == "alive" and name not in self.router.node.config.votes_only:
+            with suppress(HaError):
+                return await self.router.ask(ProbeFromNode(node=name, address=address))
+        return NodeNetworks(answered=False)
+
+    @handler
+    async def probe(self, request: ProbeFromNode) -> NodeNetworks:
+        return await asyncio.get_running_loop().run_in_executor(self._probing, _probe, request.address)
+
+    @handler
+    async def record_stop(self, request: WriteStop) -> None:
+        await self._run("record-stop", *["--force"] * request.force, "--", request.volume)
 
     async def test_luns(self, wwids: Sequence[str], accepted_risk: str) -> None:
         """Tests the reservation commands of LUNs that are to join a volume."""

@@ -1,36 +1,29 @@
-"""The handler of each request on the local socket. `routing.py` has those that another node may have to answer."""
+"""Answers the core's requests that run on the node of the command: its status, its history, and orders for itself."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import os
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import get_args
 
 from fencing.errors import FencingError
 from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
 from hactl.api.directives import end_orders, maintenance_status
-from hactl.api.drivers.reboots import reboot_progress
 from hactl.api.node_status import node_status, refusal_to_start_without, without_state
 from hactl.api.recent_log import RecentLog
-from hactl.api.routing import FOR_LEADER, Router
-from hactl.api.server import Streams, Verb, Verbs
+from hactl.api.routing import Router
+from hactl.api.server import Streams
 from hactl.api.status import cluster_status
-from hactl.api.status.disks import change_progress, disk_rows
 from hactl.api.status.problems.cluster import unusable_devices
 from hactl.api.status.problems.summary import Onsets
 from hactl.api.stopping import stop_state
-from hactl.backup.driver import backup_of
-from hactl.backup.requests import KINDS, GetBackupSettings, ManageBackup, SetBackup
 from hactl.cluster.config_changes import progress
 from hactl.cluster.history.counts import TakeoverCounts
 from hactl.cluster.history.events import subscribe
-from hactl.cluster.history.store import COMMAND, TAKEOVER
+from hactl.cluster.history.store import TAKEOVER
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.disk_orders import released_disks
 from hactl.cluster.witness import Witness
@@ -38,48 +31,31 @@ from hactl.config.directives import placement_of
 from hactl.config.review import misspelled_volumes
 from hactl.config.storage_orders import settings_of, storage_of
 from hactl.errors import HaError, RequestRefused
-from hactl.local_disks.requests import ClaimDisk, DiskRow, GetDisks
 from hactl.node import Node
-from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
-from hactl.protocol.codec import RootRequest, convert
+from hactl.protocol.codec import convert
+from hactl.protocol.handling import handler
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
-from hactl.protocol.luns import ChangeProgress, ChangeStorage, CheckLuns, EndOrders, GetChange
+from hactl.protocol.luns import EndOrders
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
 from hactl.protocol.nodes import (
-    AddNode,
     DrainNode,
     ForceWitness,
     GetNodes,
     GetOtherReleases,
     NodeDetail,
     ResumeNode,
-    RunTrial,
-    SetDrained,
-    SetMaintenance,
-    SetSettings,
-    ShareDisk,
     StartWithout,
     StopNode,
 )
-from hactl.protocol.placement import Explain, PlacementRequest
 from hactl.protocol.problems import catalogue as kinds
 from hactl.protocol.problems.catalogue import ProblemKind, Symptom
-from hactl.protocol.rolling import GetReboot, RebootHosts, RebootProgress
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
 from hactl.protocol.volumes import (
-    EvictClient,
-    GetClients,
     GetKeys,
     GetStopState,
     KeyRow,
-    ManageSnapshots,
-    ProbeAddress,
-    RelayCommand,
     RescanDisks,
-    SetVolume,
     StopState,
-    VolumeClient,
-    WriteStop,
 )
 from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.keys import key_rows
@@ -89,34 +65,6 @@ from hactl.volume.local import LocalVolume
 KEYS_S = 5.0
 """How long the disks of one volume may take to show their keys."""
 WATCH_S = 1.0
-_NOT_IN_HISTORY = (
-    *(RunTrial, ManageSnapshots, WriteStop, ClaimDisk, CheckLuns, EndOrders, RelayCommand),
-    *(GetBackupSettings, ManageBackup, SendTestMessages),
-)
-_NOT_SHOWN = ("released", "by", "after", "removed", "cause", "before", "hosts", "then_move", "private")
-
-
-def command_text(request: RootRequest[object]) -> str:
-    """Returns the request as the history shows it, such as "move v1 n2", or "" if it is not worth an entry."""
-    args = request.to_args()
-    if isinstance(request, RescanDisks) and not request.after:
-        return ""
-    shown = {name: value for name, value in args.items() if name not in _NOT_SHOWN and value != "{}"}
-    if isinstance(request, SetSettings | AddNode) and request.settings:  # An agent's options are not for every reader.
-        shown["settings"] = ",".join(request.settings)
-    if isinstance(request, SetBackup) and not request.private:
-        args["after"] = "remove-backup"
-    if isinstance(request, SetNotifications) and not request.private:
-        args["after"] = "remove-notifications"
-    if "change" in shown:
-        for name, value in json.loads(shown.pop("change")).items():
-            shown[name] = ",".join(map(str, value)) if isinstance(value, list) else str(value or "")
-    if shown.get("compare") == "show":  # `volume compare` asks for its progress every second.
-        return ""
-    words = (
-        value if name in ("volume", "node", "nodes") else f"{name}={value}" for name, value in shown.items() if value
-    )
-    return " ".join([args.get("after", request.VERB), *words])
 
 
 @dataclass(slots=True, kw_only=True)
@@ -127,74 +75,11 @@ class Handlers:
     exerciser: Exerciser | None
     takeovers: TakeoverCounts
     recent_log: RecentLog
+    failed_deliveries: Callable[[], Iterable[str]]
     onsets: Onsets = field(default_factory=Onsets)
-
-    def verbs(self) -> Verbs:
-        verbs: Verbs = {
-            GetStatus: self.status,
-            GetNodes: self.nodes,
-            GetOtherReleases: self.other_releases,
-            GetMetrics: self.metrics,
-            GetHistory: self.history,
-            GetKeys: self.keys,
-            GetStopState: self.stop_state,
-            RescanDisks: self.rescan,
-            DrainNode: self.stand_by,
-            StopNode: self.stand_by,
-            ResumeNode: self.stand_by,
-            ForceWitness: self.force_witness,
-            StartWithout: self.start_without,
-            GetClients: self.clients,
-            EvictClient: self.clients,
-            **dict.fromkeys(FOR_LEADER.values(), self.router.ask_leader),
-            **dict.fromkeys(get_args(PlacementRequest), self.router.order),
-            SetDrained: self.router.direct,
-            SetMaintenance: self.router.direct,
-            ShareDisk: self.router.direct,
-            ClaimDisk: self.router.claim_disk,
-            GetDisks: self.disks,
-            CheckLuns: self.router.check_luns,
-            ChangeStorage: self.router.store_order,
-            RebootHosts: self.router.store_order,
-            GetReboot: self.reboot,
-            GetChange: self.change,
-            EndOrders: self.end_orders,
-            Explain: self.router.explain,
-            RunTrial: self.router.run_trial,
-            SetVolume: self.router.set_volume,
-            RelayCommand: self.router.relay_command,
-            WriteStop: self.router.write_stop,
-            ProbeAddress: self.router.probe_address,
-            ManageSnapshots: self.router.manage_snapshots,
-            SetBackup: self.router.backups.store,
-            GetBackupSettings: self.router.backups.settings,
-            ManageBackup: self.router.manage_backup,
-            SetNotifications: self.router.notifier.store,
-            GetNotifications: self.router.notifier.show,
-            SendTestMessages: self.router.notifier.test,
-        }
-        recorded = [kind for kind in verbs if issubclass(kind, RootRequest) and kind not in _NOT_IN_HISTORY]
-        return {**verbs, **{kind: partial(self._recorded, verbs[kind]) for kind in recorded}}
 
     def streams(self) -> Streams:
         return {WatchStatus: self.watch, GetEvents: self.events}
-
-    async def _recorded(self, handler: Verb, request: RootRequest[object]) -> object:
-        """Adds the command to the history, unless it was refused and so changed nothing."""
-        try:
-            reply = await handler(request)
-        except HaError as error:
-            if not isinstance(error, RequestRefused):
-                self._record(request, str(error))
-            raise
-        if getattr(reply, "changed", True):
-            self._record(request, "")
-        return reply
-
-    def _record(self, request: RootRequest[object], outcome: str) -> None:
-        if command := command_text(request):
-            volume, by = request.to_args().get("volume", ""), f"{request.by} on {self.node.config.me}"
-            self.node.replica.record(COMMAND, {"command": command, "volume": volume, "by": by, "cause": outcome})
 
     def state(self) -> ClusterStatus:
         node = self.node
@@ -239,7 +124,7 @@ class Handlers:
             (kinds.NODE_WITHOUT_STATE, without_state(view)),
             (kinds.WATCHDOG_FAILING, [f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else ()),
             (kinds.QUORUM_WITNESS_LOST, self.witness.problems(view.witness)),
-            (kinds.NOTIFICATION_FAILED, self.router.notifier.failures()),
+            (kinds.NOTIFICATION_FAILED, self.failed_deliveries()),
         ]
         return [
             *unusable_devices(node.volumes.unusable, node.volumes.node.devices, facts),
@@ -247,6 +132,7 @@ class Handlers:
             *(Symptom(kind, text) for kind, texts in sources for text in texts if text),
         ]
 
+    @handler
     async def status(self, request: GetStatus) -> ClusterStatus:
         return self.state()
 
@@ -256,16 +142,16 @@ class Handlers:
             yield convert(WatchedStatus, self.state(), events=self.recent_log.last(), history_digest=digest)
             await self.recent_log.changed(WATCH_S)
 
+    @handler
     async def nodes(self, request: GetNodes) -> list[NodeDetail]:
         view, state, age_ms = self.node.view, self.state(), self.node.view_age_ms()
         return [node_status(view, row, state.volumes, seen_ms_ago=age_ms) for row in state.nodes]
 
+    @handler
     async def other_releases(self, request: GetOtherReleases) -> dict[str, str]:
         return self.node.other_releases()
 
-    async def disks(self, request: GetDisks) -> list[DiskRow]:
-        return disk_rows(self.node.facts())
-
+    @handler
     async def metrics(self, request: GetMetrics) -> NodeMetrics:
         return NodeMetrics(
             listen=self.node.config.metrics_address,
@@ -278,6 +164,7 @@ class Handlers:
             fallbacks=self.node.view.fallbacks,
         )
 
+    @handler
     async def history(self, request: GetHistory) -> list[HistoryEntry]:
         entries = await self.node.history.read(kind="" if request.kind == "all" else TAKEOVER)
         return [entry for entry in entries if request.volume in ("", entry.volume)]
@@ -285,6 +172,7 @@ class Handlers:
     def events(self, request: GetEvents) -> AsyncIterator[ClusterEvent | None]:
         return subscribe(self.node.history, request.after, request.follow)
 
+    @handler
     async def keys(self, request: GetKeys) -> list[KeyRow]:
         """The keys of the quorum witness are shown as they were last read."""
         config = self.node.config
@@ -310,6 +198,7 @@ class Handlers:
         except (FencingError, OSError) as error:
             raise HaError(f"volume {name}: {error}") from error
 
+    @handler
     async def stop_state(self, request: GetStopState) -> StopState:
         """Any node can answer, because all of them receive the leader's orders."""
         node, volume = self.node, request.volume
@@ -324,26 +213,19 @@ class Handlers:
             fenced=node.fenced,
         )
 
-    async def clients(self, request: GetClients | EvictClient) -> tuple[VolumeClient, ...]:
-        volume = next((volume for volume in self.state().volumes if volume.name == request.volume), None)
-        return await self.router.ask_for_clients(request, volume)
-
+    @handler
     async def rescan(self, request: RescanDisks) -> None:
         disks = released_disks(request, self.node.facts()) if request.released else []
         self.router.rescan(request.removed, request.volume)
-        backups = [backup_of(request.removed, kind) for kind in KINDS]
-        await end_orders(self.node, *disks, *backups, storage_of(request.removed), settings_of(request.removed))
+        subjects = [subject for feature in self.node.features for subject in feature.subjects_of(request.removed)]
+        await end_orders(self.node, *disks, *subjects)
 
+    @handler
     async def end_orders(self, request: EndOrders) -> None:
         """A removal keeps the stop, so that a disk which returns with its label is not served unasked."""
         await end_orders(self.node, placement_of(request.uuid), storage_of(request.uuid), settings_of(request.uuid))
 
-    async def change(self, request: GetChange) -> ChangeProgress:
-        return change_progress(request.uuid, self.node.facts())
-
-    async def reboot(self, request: GetReboot) -> RebootProgress:
-        return reboot_progress(self.state(), self.node.facts())
-
+    @handler
     async def stand_by(self, request: DrainNode | StopNode | ResumeNode) -> None:
         self.node.stand_by(not isinstance(request, ResumeNode))
         if isinstance(request, StopNode):
@@ -351,6 +233,7 @@ class Handlers:
         if not isinstance(request, DrainNode):
             self.node.note_stopping(self.node.config.me, isinstance(request, StopNode))
 
+    @handler
     async def force_witness(self, request: ForceWitness) -> None:
         if not self.node.view.witness:
             raise RequestRefused("no quorum witness is configured")
@@ -358,6 +241,7 @@ class Handlers:
             raise RequestRefused("this node already has quorum: there is nothing to force")
         self.node.nodewatch.witness({"t": "force-witness"})
 
+    @handler
     async def start_without(self, request: StartWithout) -> None:
         named = sorted(set(request.nodes))
         if refusal := refusal_to_start_without(self.node.view, named):

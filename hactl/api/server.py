@@ -15,7 +15,7 @@ import os
 import select
 import socket
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -23,12 +23,11 @@ from typing import Any
 
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, RootRequest, encode
+from hactl.protocol.handling import Handler
 from nodewatch.decode import structure
 from nodewatch.ipc._server import peer_uid
 
-Verb = Callable[[Any], Awaitable[object]]
-Verbs = Mapping[type[DaemonRequest[object]], Verb]
-"""The handler of each type of request. It takes a request of that type and returns its reply."""
+Verbs = Mapping[type[DaemonRequest[object]], Handler]
 Streams = Mapping[type[DaemonRequest[object]], Callable[[Any], AsyncIterator[object]]]
 """A stream that has nothing to send yields None now and then. It ends there if its client has left."""
 REQUEST_BYTES_MAX = 65536

@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from hactl.api.directives import store_details
+from hactl.background import Job
 from hactl.backup.progress import SRV, UNFINISHED, BackupMarkers, RunRecord
-from hactl.backup.requests import BACKUP_SUBJECT, FORGET, KINDS, START, UNITS, BackupRun, GetBackupSettings, SetBackup
+from hactl.backup.requests import (
+    BACKUP_SUBJECT,
+    FORGET,
+    KINDS,
+    START,
+    UNITS,
+    BackupRun,
+    GetBackupSettings,
+    ManageBackup,
+    SetBackup,
+)
 from hactl.backup.settings import BackupSettings
-from hactl.cluster.messages import BackupRequest
 from hactl.config.directives import Directive
 from hactl.errors import RequestRefused
+from hactl.feature import Feature
 from hactl.node import Node
+from hactl.protocol.handling import handler
 from hactl.protocol.nodes import DirectiveIssued
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import VolumePhase
@@ -44,7 +56,7 @@ class BackupAttempts:
 
 
 @dataclass(slots=True, kw_only=True)
-class BackupDriver:
+class BackupDriver(Feature):
     """All methods run on the event loop. They raise HaError or OSError."""
 
     node: Node
@@ -53,15 +65,23 @@ class BackupDriver:
     _looking: set[tuple[str, str]] = field(default_factory=set)
     _departed: set[str] = field(default_factory=set)
 
+    def __post_init__(self) -> None:
+        Job(self.node.jobs, "starting backups", self.start_due, START_EVERY_S)
+
+    def subjects_of(self, volume_uuid: str) -> Iterable[str]:
+        return [backup_of(volume_uuid, kind) for kind in KINDS]
+
     def _uuid(self, volume: str) -> str:
         if not (facts := self.node.facts()).reports_of(volume):
             raise RequestRefused(f"no node reports a volume {volume!r}; see `hactl status`")
         return facts.uuid(volume)
 
+    @handler
     async def settings(self, request: GetBackupSettings) -> Mapping[str, str]:
         uuid = self._uuid(request.volume)
         return {kind: found.details for kind in KINDS if (found := self.node.directives[backup_of(uuid, kind)]).on}
 
+    @handler
     async def store(self, request: SetBackup) -> DirectiveIssued:
         node, details = self.node, ""
         if request.kind not in KINDS or not node.view.leader:
@@ -76,21 +96,22 @@ class BackupDriver:
             details = replace(wanted, since_unix_s=since_unix_s).encode()
         return await store_details(node, subject, details)
 
-    async def carry_out(self, request: BackupRequest) -> BackupRun:
+    @handler
+    async def carry_out(self, request: ManageBackup) -> BackupRun:
         volume = self.node.volumes.served(request.volume)
-        if request.of not in KINDS:
+        if request.kind not in KINDS:
             raise RequestRefused("that kind of backup is unknown")
-        record, markers = RunRecord(request.volume, request.of), BackupMarkers(SRV / request.volume, request.of)
+        record, markers = RunRecord(request.volume, request.kind), BackupMarkers(SRV / request.volume, request.kind)
         run = record.read()
         if request.action == START and run.ident == request.after and not run.running:
-            await self._start(request.volume, request.of)
+            await self._start(request.volume, request.kind)
         elif request.action == FORGET:
             record.end()
             await step(volume, lambda _: markers.remove_all())
         return run
 
-    def end_departed(self) -> None:
-        """A run has a mount of its own, which would keep the volume's disks in use."""
+    def before_report(self) -> None:
+        """Ends the runs of departing volumes, because the mount of a run would keep the volume's disks in use."""
         gone = {name for name, volume in self.node.volumes.seen.items() if _has_departed(volume)}
         for name in gone - self._departed:
             for kind in KINDS:

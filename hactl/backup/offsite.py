@@ -21,7 +21,7 @@ from hactl.backup.programs import BackupPrograms, ProgramFailed
 from hactl.backup.settings import SshHost
 from hactl.errors import HaError
 from hactl.protocol.codec import decode
-from hactl.protocol.volumes import SnapshotRow
+from hactl.snapshots.requests import SnapshotRow
 
 HOLD = "offsite"
 _RSYNC = ("rsync", "-aHAX", "--numeric-ids", "--one-file-system", "--modify-window=-1")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from hactl.protocol.codec import Payload, RootRequest
+from hactl.protocol.codec import Payload, Place, RootRequest, command_line
 from hactl.protocol.nodes import DirectiveIssued
 
 RESTIC, OFFSITE = KINDS = ("restic", "offsite")
@@ -24,12 +24,16 @@ class SetBackup(RootRequest[DirectiveIssued]):
     kind: str
     private: str = field(default="", repr=False)
 
+    def history_text(self) -> str:
+        return command_line(self.VERB if self.private else "remove-backup", self.shown_args())
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetBackupSettings(RootRequest[Mapping[str, str]]):
     """Returns the encoded `BackupSettings` of each kind that has any."""
 
     VERB = "backup-settings"
+    IN_HISTORY = False
     volume: str
 
 
@@ -49,7 +53,10 @@ class ManageBackup(RootRequest[BackupRun]):
     record of the last success."""
 
     VERB = "backup"
-    node: str
+    RUNS_ON = Place.NODE
+    WITHIN_S = 15.0
+    IN_HISTORY = False
+    node: str = ""
     volume: str
     kind: str
     action: str = SHOW

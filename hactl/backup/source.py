@@ -17,7 +17,7 @@ from fs.mount.snapshots import made_unix_s
 from hactl.backup.progress import RUN, SRV, BackupMarkers
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
-from hactl.protocol.volumes import ManageSnapshots, SnapshotReply
+from hactl.snapshots.requests import ManageSnapshots, SnapshotReply
 
 OWN = "-snapshot-"
 _VOLUMES = RUN / "nfs"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 
 import click
 
@@ -84,7 +85,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
 
 
 def _clients(volume: str) -> list[VolumeClient]:
-    return list(call(GetClients(volume=volume)))
+    return [replace(row, volume=volume) for row in call(GetClients(volume=volume)).clients]
 
 
 def _matching(name: str, rows: list[VolumeClient]) -> list[VolumeClient]:

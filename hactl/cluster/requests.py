@@ -35,6 +35,8 @@ class Messenger:
     carry_out: Callable[[NodeRequest], Awaitable[object]]
     """Called once for each request. Returns its result, or raises HaError or OSError."""
     background: Background
+    is_upgraded: Callable[[str], bool] = lambda node: False
+    """Returns whether a node is known to have this release."""
     _sent: int = 0
     _reassembly: Reassembly = field(default_factory=Reassembly)
     _waiting: dict[str, asyncio.Future[NodeReply]] = field(default_factory=dict)
@@ -48,7 +50,7 @@ class Messenger:
             return
         self._sent += 1
         try:
-            parts = fragments.split(messages.encode(message), ident=self._sent)
+            parts = fragments.split(messages.encode(message, is_upgraded=self.is_upgraded(to)), ident=self._sent)
         except MessageError as wrong:
             _log.info("%s not sent: %s", type(message).__name__, wrong)
             return

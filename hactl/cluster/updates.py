@@ -13,11 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from hactl.backup.requests import BACKUP_SUBJECT
 from hactl.cluster.messages import Assign, Message, Report, Update, UpdateWanted
-from hactl.config.directives import DISK_SUBJECT, VOLUME_SUBJECT
-from hactl.config.storage_orders import SETTINGS_SUBJECT, STORAGE_SUBJECT
-from hactl.notify.requests import NOTIFY_SUBJECT
 from hactl.protocol.phases import VolumePhase
 from nodewatch.ipc.view import NodeView
 
@@ -53,10 +49,7 @@ def _without_known_orders(report: Report, before: Report) -> Report:
     """There may be an order for each of many volumes and disks, so an update has only those that changed."""
     if not report.directives or not before.directives:
         return report
-    known = before.directives
-    orders = report.directives.items()
-    numerous = VOLUME_SUBJECT, DISK_SUBJECT, STORAGE_SUBJECT, SETTINGS_SUBJECT, BACKUP_SUBJECT, NOTIFY_SUBJECT
-    new = {key: order for key, order in orders if not key.startswith(numerous) or known.get(key) != order}
+    new = {key: order for key, order in report.directives.items() if before.directives.get(key) != order}
     return replace(report, directives=new)
 
 

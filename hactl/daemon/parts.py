@@ -14,9 +14,10 @@ from hactl.api.drivers.luns import ChangeDriver
 from hactl.api.drivers.reboots import RebootDriver
 from hactl.api.errands import Errands, systemctl
 from hactl.api.handlers import Handlers
+from hactl.api.leading import LeaderCommands, place
 from hactl.api.recent_log import RecentLog
 from hactl.api.routing import Router
-from hactl.background import Background
+from hactl.background import Background, JobOwner
 from hactl.backup.driver import BackupDriver
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.freshness import Freshness
@@ -36,17 +37,17 @@ from hactl.config.settings import Config, Paths
 from hactl.config.storage_orders import is_move_due, removed_volumes
 from hactl.daemon.keepalive import Keepalive
 from hactl.file_thread import FileThread
-from hactl.local_disks._backing import Backing
-from hactl.local_disks.service import LocalDisks
-from hactl.local_disks.watch import LocalDiskWatch
+from hactl.local_disks.feature import LocalDiskFeature
 from hactl.node import Node
 from hactl.notify.driver import Notifier
 from hactl.notify.survey import ProblemSurvey
 from hactl.protocol.placement import MoveVolume
+from hactl.snapshots.feature import SnapshotFeature
 from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
+from hactl.usage.feature import UsageFeature
 from hactl.volume.health.expected import ExpectedVolumes
 from hactl.volume.health.helper_check import HelperCheck
 from hactl.volume.health.state_check import StateCheck
@@ -82,11 +83,11 @@ class DaemonParts:
             receive=lambda sender, message: self.node.on_message(sender, message),
             carry_out=lambda request: self.router.carry_out(request),
             background=background,
+            is_upgraded=lambda name: not self.node.releases.differing([name]),
         )
         self.node: Node = self._build_node(config, clock, messenger, takeovers)
         self.keepalive: Keepalive = Keepalive(self.node)
-        self.router: Router = self._build_router(messenger)
-        self.change_driver = ChangeDriver(node=self.node, router=self.router)
+        self.router: Router = Router(node=self.node, messenger=messenger)
         self.witness = Witness(
             config=config,
             records=self.node.records,
@@ -96,19 +97,43 @@ class DaemonParts:
             changed=self.node.changed,
         )
         self.path_watch = PathWatch(self.node.volumes.seen)
+        self.clients = Clients(volumes=self.node.volumes.seen, served=self.node.volumes.served)
+        self.preflights = PreflightRelay(
+            me=config.me,
+            argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
+            results=PreflightResults(paths.stable),
+            now_s=clock.monotonic_s,
+        )
         self.settings_changed = asyncio.Event()
-        self.handlers = Handlers(
+        self.handlers: Handlers = Handlers(
             node=self.node,
             router=self.router,
             witness=self.witness,
             exerciser=self.build_exerciser(),
             takeovers=takeovers,
             recent_log=recent_log,
+            failed_deliveries=lambda: self.notifier.failures(),
         )
-        self.reboot_driver = RebootDriver(node=self.node, state=self.handlers.state, systemctl=systemctl)
+        self._add_features()
         nodewatch.on_view = self.node.on_view
         nodewatch.on_message = messenger.take
         nodewatch.on_witness = self.witness.on_order
+
+    def _add_features(self) -> None:
+        node, router, state = self.node, self.router, self.handlers.state
+        errands = Errands(router=router, config=self.paths.config)
+        self.notifier: Notifier = Notifier(node=node, router=router, survey=ProblemSurvey(node), state=state)
+        node.features += [
+            LocalDiskFeature(router, self.preflights, boot_id()),
+            ChangeDriver(node=node, router=router, errands=errands),
+            RebootDriver(node=node, state=state, systemctl=systemctl),
+            BackupDriver(node=node, systemctl=systemctl),
+            self.notifier,
+            SnapshotFeature(router),
+            UsageFeature(router),
+        ]
+        router.register(self.handlers, LeaderCommands(node), self.clients, self.preflights, errands)
+        router.register(RelayedCommands(config=self.paths.config), *node.features)
 
     def _build_node(self, config: Config, clock: HostClock, messenger: Messenger, takeovers: TakeoverCounts) -> Node:
         def changed() -> None:
@@ -127,7 +152,7 @@ class DaemonParts:
             background=background,
             changed=changed,
         )
-        directives = Directives(paths.stable / "directives.json", self.files, self._directed)
+        directives = Directives(paths.stable / "directives.json", self.files, lambda: self.node.on_directives())
         files = ConfigFile(config, paths.config, paths.stable)
         context = NodeContext(
             config=config,
@@ -143,11 +168,6 @@ class DaemonParts:
             other_links=lambda volume: self.node.other_links(volume),
             link_count=lambda: len(self.node.volumes.seen) * len(self.node.view.nodes),
             background=background,
-            is_own_disk=lambda wwid: self.node.local_disks.is_own(wwid),
-            is_arriving=lambda wwid: self.node.local_disks.is_arriving(wwid),
-            uses_local_disks=lambda: self.node.local_disks.is_server(),
-            await_closed_sessions=lambda wwid: self.node.local_disks.await_closed_sessions(wwid),
-            writes_ended=lambda wwid: self.router.writes_ended(wwid),
             is_move_due=lambda volume_uuid, epoch: is_move_due(directives.known, volume_uuid, epoch),
             is_removed=lambda volume_uuid: volume_uuid in removed_volumes(directives.known),
             turns=make_turns(),
@@ -185,34 +205,8 @@ class DaemonParts:
             ),
             directives=directives,
             before_step=lambda: self.keepalive.before_step(),
-            disk_watch=LocalDiskWatch(
-                me=config.me,
-                disks=lambda: self.node.local_disks.known().values(),
-                admit=lambda addresses: self.node.local_disks.admit(addresses),
-                should_answer=lambda disk: self.node.is_offered(disk),
-                data_bytes=lambda: {
-                    wwid: seen.label.data_bytes for seen in self.node.volumes.seen.values() for wwid in seen.label.wwids
-                },
-                changed=lambda: self.node.dirty.set(),
-            ),
-            local_disks=LocalDisks(
-                config=lambda: self.node.config,
-                key=lambda: files.counting_keys()[0],
-                directives=directives,
-                backing=lambda: Backing(directory=paths.stable / "disks", boot=boot_id()),
-                background=background,
-                changed=lambda: self.node.dirty.set(),
-                rescan=context.scan_due.set,
-                held=lambda: self.node.held_labels(),
-            ),
+            jobs=JobOwner(background, is_open=False),
         )
-
-    def _directed(self) -> None:
-        self.node.changed()
-        self.node.local_disks.on_directives()
-        self.change_driver.due.set()
-        self.reboot_driver.due.set()
-        self.router.notifier.due.set()
 
     def _idle_elsewhere(self) -> set[str]:
         reports = (report for _, report in self.node.members.of_working_nodes(self.node.view.nodes))
@@ -220,26 +214,6 @@ class DaemonParts:
 
     def _record_names(self) -> list[str]:
         return [*self.node.volumes.seen, *([RECORD] if self.witness.luns else [])]
-
-    def _build_router(self, messenger: Messenger) -> Router:
-        node, config = self.node, self.node.config
-        return Router(
-            node=node,
-            messenger=messenger,
-            clients=Clients(volumes=node.volumes.seen),
-            errands=Errands(config=self.paths.config),
-            commands=RelayedCommands(config=self.paths.config),
-            backups=BackupDriver(node=node, systemctl=systemctl),
-            notifier=Notifier(
-                node=node, messenger=messenger, survey=ProblemSurvey(node), state=lambda: self.handlers.state()
-            ),
-            preflights=PreflightRelay(
-                me=config.me,
-                argv=(*PREFLIGHT, "--tag", str(config.identity.tag), "--node", str(config.number)),
-                results=PreflightResults(self.paths.stable),
-                now_s=node.clock.monotonic_s,
-            ),
-        )
 
     def build_exerciser(self) -> Exerciser | None:
         node = self.node
@@ -251,8 +225,7 @@ class DaemonParts:
             clock=node.clock,
             files=self.files,
             history=node.history,
-            background=node.background,
-            move=lambda volume, cause: self.router.place(MoveVolume(volume=volume, cause=cause)).target,
+            move=lambda volume, cause: place(node, MoveVolume(volume=volume, cause=cause)).target,
             leading=lambda: (node.facts(), node.leader.plan) if node.leads else None,
             standing_by=node.volumes.standing_by,
         )

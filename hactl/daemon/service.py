@@ -16,7 +16,7 @@ from hactl.cluster.messages import REPEAT_S
 from hactl.cluster.placement.succession import BEAT_MS
 from hactl.daemon.parts import DaemonParts
 from hactl.daemon.relief import ReliefDriver
-from hactl.daemon.schedule import optional_work
+from hactl.daemon.schedule import add_node_jobs, run_configured_jobs
 from hactl.errors import HaError
 from hactl.volume.upkeep.nvme_notices import NvmeNotices
 from nodewatch._host import NOTICE, notify_systemd
@@ -37,7 +37,8 @@ class Hactld:
 
     async def _close(self) -> None:
         self.node.nodewatch.close()  # first: what follows may take time, and node watch waits for the next hactld
-        await self.parts.router.preflights.close()
+        self.node.jobs.close()
+        await self.parts.preflights.close()
         self.node.fencer.close()
         self.node.volumes.close()
         self.parts.witness.close()
@@ -76,7 +77,8 @@ class Hactld:
                 await asyncio.sleep(node.config.cluster.timing.lease_ms / 1000)
             tasks += [loop.create_task(work) for work in (self._react(), self._repeat(), node.state_check.watch())]
             await asyncio.gather(node.volumes.scan(), self._load_expected())
-            api = Api(self.parts.handlers.verbs(), self.parts.handlers.streams())
+            router = self.parts.router
+            api = Api(dict.fromkeys(router.kinds.values(), router.answer), self.parts.handlers.streams())
             server = await api.listen(self.parts.paths.boot / "hactl.sock")
             stack.callback(server.close)
             notices = NvmeNotices(node.volumes.running)
@@ -84,7 +86,11 @@ class Hactld:
             stack.callback(notices.close)
             _log.log(NOTICE, "hactld of %s is up, cluster %s", node.config.me, node.config.cluster.name)
             node.background.start(node.directives.reserve())
-            tasks += [loop.create_task(work) for work in (node.volumes.watch(), *optional_work(self.parts))]
+            add_node_jobs(self.parts)
+            node.jobs.open()
+            tasks += [loop.create_task(work) for work in (node.volumes.watch(), run_configured_jobs(self.parts))]
+            if self.parts.witness.luns:
+                tasks.append(loop.create_task(self.parts.witness.watch()))
             done, _ = await asyncio.wait([ended, *tasks], return_when=asyncio.FIRST_COMPLETED)
             for task in tasks:
                 task.cancel()
@@ -116,7 +122,6 @@ class Hactld:
             await self.node.dirty.wait()
             self.node.dirty.clear()
             began_s = now_s()
-            self.parts.router.backups.end_departed()
             self.node.react()
             self._relief.consider()
             if self.node.volumes.node.turns.busy and (took_s := now_s() - began_s):

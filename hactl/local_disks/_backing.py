@@ -18,9 +18,9 @@ from fencing.devices._disk import MIB, is_called
 from fencing.devices._partitions import blank, run_tool
 from fencing.label import NO_MEMBER, Label
 from fs.kernel._atomic_file import write_atomic
-from hactl.cluster.messages import DiskClaim
 from hactl.config.local_disks import RANDOM_DIGITS, WWID_PREFIX, is_local
 from hactl.errors import HaError, RequestRefused
+from hactl.local_disks.requests import ClaimDisk
 from hactl.volume.storage.erasure._overlap import overlapping, read_label
 from hactl.volume.storage.erasure.contents import read_contents
 from hactl.volume.storage.erasure.rules import NeededDisks
@@ -56,7 +56,7 @@ class Backing:
                 found[path.stem] = structure(Note, json.loads(path.read_text()))
         return found
 
-    def claim(self, request: DiskClaim, needed: NeededDisks) -> tuple[str, str]:
+    def claim(self, request: ClaimDisk, needed: NeededDisks) -> tuple[str, str]:
         """Returns the WWID for the device or mirror witness, and a description of the contents that are erased. A
         repeated command gets the same WWID, unless that is being replaced or was withdrawn."""
         device, volume, dry_run, erased = request.device, request.volume, request.dry_run, ""
@@ -178,7 +178,7 @@ def _refuse_own_iscsi_disk(device: str) -> None:
         )
 
 
-def _make_available(request: DiskClaim, needed: NeededDisks) -> str:
+def _make_available(request: ClaimDisk, needed: NeededDisks) -> str:
     """Checks the device, and erases it if that was requested. Returns a description of what is erased."""
     device = request.device
     if not _is_free(device):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +27,10 @@ class ClaimDisk(RootRequest[ClaimedDisk]):
     exported only after `ShareDisk`."""
 
     VERB = "claim-disk"
-    node: str
+    RUNS_ON = Place.NODE
+    WITHIN_S = 60.0
+    IN_HISTORY = False
+    node: str = ""
     volume: str
     device: str = ""
     network: str = ""
@@ -37,6 +40,18 @@ class ClaimDisk(RootRequest[ClaimedDisk]):
     keep: bool = False
     """The device is shared with its contents, for an import."""
     dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckClosedSessions(RootRequest[None]):
+    """The host of a local disk refuses this while commands of a closed session are still at that disk."""
+
+    VERB = "check-closed-sessions"
+    RUNS_ON = Place.NODE
+    WITHIN_S = 3.0
+    IN_HISTORY = False
+    node: str = ""
+    wwid: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

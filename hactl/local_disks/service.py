@@ -19,8 +19,8 @@ from fencing.devices._disk import in_use
 from fencing.label import Label
 from fs.address._floating_ip import host_interfaces
 from fs.kernel.threads._pool import POOL, CallQueue
-from hactl.background import Background, in_pool
-from hactl.cluster.messages import DiskClaim, Report
+from hactl.background import Job, JobOwner, in_pool
+from hactl.cluster.messages import Report
 from hactl.config.directives import Directives
 from hactl.config.local_disks import PORT, LocalDisk, local_disks, withdrawn
 from hactl.config.settings import Config
@@ -31,7 +31,7 @@ from hactl.local_disks._initiator import IscsiSession
 from hactl.local_disks._mapping_watch import MappingWatch
 from hactl.local_disks.admission import PortAdmission, reported
 from hactl.local_disks.plan import DiskTarget, Interface, KeptSecrets, Login, TargetState
-from hactl.local_disks.requests import ClaimedDisk
+from hactl.local_disks.requests import ClaimDisk, ClaimedDisk
 from hactl.volume.storage.erasure.rules import NeededDisks
 from nodewatch._host import NOTICE
 from nodewatch.ipc.view import View
@@ -58,7 +58,7 @@ class LocalDisks:
     key: Callable[[], bytes]
     directives: Directives
     backing: Callable[[], Backing]
-    background: Background
+    jobs: JobOwner
     changed: Callable[[], None]
     rescan: Callable[[], None]
     held: Callable[[], Collection[Label]] = tuple
@@ -79,7 +79,8 @@ class LocalDisks:
     _exported: Mapping[str, TargetState] = field(default_factory=dict)
     _rescans: dict[str, Future[None]] = field(default_factory=dict)
     _queue: CallQueue = field(default_factory=CallQueue)
-    _due: asyncio.Event = field(default_factory=asyncio.Event)
+    _job: Job = field(init=False)
+    _wait_s: float | None = None
     _alive: frozenset[str] = frozenset()
     _appeared_s: dict[str, float] = field(default_factory=dict)
     _dead: frozenset[str] = frozenset()
@@ -97,6 +98,9 @@ class LocalDisks:
     _looks: int = 0
     _scanned: dict[str, IscsiSession] = field(default_factory=dict)
     _sessions: Mapping[str, IscsiSession] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._job = Job(self.jobs, "sharing the local disks", self._share, lambda: self._wait_s)
 
     def known(self) -> dict[str, LocalDisk]:
         return local_disks(self.directives.known, self.config().numbers)
@@ -118,7 +122,7 @@ class LocalDisks:
         """Other orders cause no look, because a planned move needs the CPU."""
         if (self.known(), withdrawn(self.directives.known)) != self._looked_at:
             self.new_addresses = {}  # They would overrule a later order.
-            self._due.set()
+            self._job.wake()
 
     def is_server(self) -> bool:
         return self.config().me in plan.servers(self.known().values())
@@ -146,10 +150,10 @@ class LocalDisks:
         holds = any(volume.holding and volume.members for volume in report.volumes.values())
         self._primaries = self._primaries | {node} if holds else self._primaries - {node}
         if self._admission.on_report(node, report.addresses):
-            self._due.set()
+            self._job.wake()
         if report.kept_secrets != self._kept_by_others.get(node, {}):
             self._kept_by_others = {**self._kept_by_others, node: report.kept_secrets}
-            self._due.set()
+            self._job.wake()
 
     def on_view(self, view: View) -> None:
         """A node and its disks are one failure, so nothing waits for the timeouts of iSCSI."""
@@ -157,7 +161,7 @@ class LocalDisks:
         before, self._dead = self._dead, plan.dead_nodes(view, self._dead)
         if appeared := alive - self._alive:
             self._appeared_s |= dict.fromkeys(appeared, time.monotonic())
-            self._due.set()
+            self._job.wake()
             if self.known():
                 self.changed()
         self._alive = alive
@@ -165,16 +169,16 @@ class LocalDisks:
             connected = [disk for disk in disks if disk.node in died and disk.wwid in self._sessions]
             if addresses := plan.addresses_to_drop(connected, self.held()):
                 work: Callable[[], object] = partial(_initiator.break_connections, addresses)
-                self.background.start(self._disconnect("to dead nodes", work))
+                self.jobs.background.start(self._disconnect("to dead nodes", work))
             for name in died & self.config().numbers.keys():
                 work = partial(_target.disconnect, plan.initiator_of(self.config(), name))
-                self.background.start(self._disconnect("from dead nodes", work))
+                self.jobs.background.start(self._disconnect("from dead nodes", work))
 
     async def _disconnect(self, which: str, work: Callable[[], object]) -> None:
-        with self.background.attempt(f"ending the iSCSI connections {which}"):
+        with self.jobs.background.attempt(f"ending the iSCSI connections {which}"):
             await in_pool(work)
 
-    async def claim(self, request: DiskClaim, needed: NeededDisks) -> ClaimedDisk:
+    async def claim(self, request: ClaimDisk, needed: NeededDisks) -> ClaimedDisk:
         """Raises HaError or OSError."""
         return await self._blocking(partial(self._claim, request, self.config(), needed))
 
@@ -187,7 +191,7 @@ class LocalDisks:
     async def _blocking(self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._queue, work)
 
-    def _claim(self, request: DiskClaim, config: Config, needed: NeededDisks) -> ClaimedDisk:
+    def _claim(self, request: ClaimDisk, config: Config, needed: NeededDisks) -> ClaimedDisk:
         try:
             address = plan.address_in(request.network, _own_addresses()) if request.network else None
         except ValueError as error:
@@ -209,22 +213,13 @@ class LocalDisks:
             labelled_as=label_wwid(request.device) if request.device else None,
         )
 
-    async def run(self) -> None:
-        """Runs until it is cancelled. A cluster that never had local disks causes no work."""
-        while True:
-            self._due.clear()
-            wait_s = None
-            disks, gone = self.known(), withdrawn(self.directives.known)
-            self._looked_at = disks, gone
-            if disks or gone:
-                wait_s = RETRY_S
-                with self.background.attempt("sharing the local disks"):
-                    await self._admission.apply(self.config(), disks.values())
-                    wait_s = await self._look(disks, gone)
-            try:
-                await asyncio.wait_for(self._due.wait(), wait_s)
-            except TimeoutError:
-                continue
+    async def _share(self) -> None:
+        """A cluster that never had local disks causes no work."""
+        disks, gone = self._looked_at = self.known(), withdrawn(self.directives.known)
+        self._wait_s = RETRY_S if disks or gone else None
+        if disks or gone:
+            await self._admission.apply(self.config(), disks.values())
+            self._wait_s = await self._look(disks, gone)
 
     async def _look(self, disks: Mapping[str, LocalDisk], gone: Collection[str]) -> float | None:
         """Returns the time until the next look."""

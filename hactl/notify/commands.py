@@ -16,7 +16,6 @@ from hactl.notify.settings import IMPLICIT, PORTS, STARTTLS, NotifySettings
 from hactl.protocol.client import call
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_TEST_S = 60.0
 
 
 @click.group(cls=CommandGroup)
@@ -98,7 +97,7 @@ def notify_test(planning: bool, json_wanted: bool) -> None:
         text = "\n".join(steps)
         render.show({"changed": False, "output": text.strip(), "would_change": True}, text, json_wanted)
         return
-    rows = call(SendTestMessages(), _TEST_S)
+    rows = call(SendTestMessages())
     lines = (f"{row.node}: {row.channel} {f'failed: {harmless(row.error)}' if row.error else 'sent'}" for row in rows)
     render.show(rows, "\n".join(lines), json_wanted)
     if any(row.error for row in rows):

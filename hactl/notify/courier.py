@@ -6,21 +6,13 @@ import asyncio
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 
 from fs.nfs.clients import printable
+from hactl.notify.requests import DELIVERY_S, Delivery
 
-DELIVERY_S = 30.0
 COMMAND = ("nice", "-n", "15", sys.executable, "-P", "-m", "hactl.notify.send")
 """The child must not inherit the priority of hactld."""
 _threads = ThreadPoolExecutor(6, "notify")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Delivery:
-    accepted: bool
-    trouble: str = ""
-    """Why it failed, or which recipients of an accepted message were refused."""
 
 
 async def deliver(channel: str, settings: str, notice: str) -> Delivery:

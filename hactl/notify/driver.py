@@ -9,18 +9,18 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from hactl.api.directives import store_details
-from hactl.cluster.messages import DeliveryRequest
-from hactl.cluster.requests import Messenger
+from hactl.api.routing import Router
+from hactl.background import Job
+from hactl.cluster.messages import Report
 from hactl.config.directives import Directive
 from hactl.errors import HaError, RequestRefused
+from hactl.feature import Feature
 from hactl.node import Node
 from hactl.notify import courier
-from hactl.notify.courier import DELIVERY_S, Delivery
 from hactl.notify.ledger import Ledger, merged
 from hactl.notify.message import Notice, compose, trial_notice
 from hactl.notify.policy import LOOK_S, News, NotifyPolicy, Overview, delivered
@@ -28,6 +28,8 @@ from hactl.notify.requests import (
     HEARTBEAT,
     NOTIFY_SUBJECT,
     ChannelRow,
+    Deliver,
+    Delivery,
     DeliveryRow,
     GetNotifications,
     SendTestMessages,
@@ -35,7 +37,8 @@ from hactl.notify.requests import (
 )
 from hactl.notify.settings import NotifySettings
 from hactl.notify.survey import ProblemSurvey
-from hactl.protocol.codec import decode, encode
+from hactl.protocol.codec import encode
+from hactl.protocol.handling import handler
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.nodes import DirectiveIssued
 from hactl.protocol.problems.catalogue import NOTIFICATION_FAILED
@@ -75,24 +78,37 @@ class _Channel:
 
 
 @dataclass(slots=True, kw_only=True)
-class Notifier:
+class Notifier(Feature):
     """All methods run on the event loop. Those for requests raise HaError."""
 
     node: Node
-    messenger: Messenger
+    router: Router
     survey: ProblemSurvey
     state: Callable[[], ClusterStatus]
-    due: asyncio.Event = field(default_factory=asyncio.Event)
-    """It is set when a directive has changed."""
+    _job: Job = field(init=False)
     _channels: dict[str, _Channel] = field(default_factory=dict)
     _applied: Directive | None = None
+
+    def __post_init__(self) -> None:
+        self._job = Job(self.node.jobs, "looking for problems to report", self._look_or_yield, self._period_s)
+
+    def _period_s(self) -> float | None:
+        return LOOK_S if self.node.directives[SETTINGS].on else None
+
+    def on_directives(self) -> None:
+        self._job.resume()
+
+    def add_to_report(self, report: Report) -> Report:
+        return replace(report, problems=self.survey.shared)
 
     def _settings(self) -> NotifySettings:
         return NotifySettings.decode(self.node.directives[SETTINGS].details)
 
+    @handler
     async def show(self, request: GetNotifications) -> list[ChannelRow]:
         return [ChannelRow(channel=name, destination=text) for name, text in self._settings().destinations().items()]
 
+    @handler
     async def store(self, request: SetNotifications) -> DirectiveIssued:
         node, details = self.node, ""
         if not node.view.leader:
@@ -110,6 +126,7 @@ class Notifier:
             details = replace(wanted, since_unix_s=since, since_number=numbers).encode()
         return await store_details(node, SETTINGS, details)
 
+    @handler
     async def test(self, request: SendTestMessages) -> list[DeliveryRow]:
         node, able = self.node, {self.node.config.me, *self.survey.peers()}
         if not (channels := self._settings().destinations()):
@@ -124,7 +141,8 @@ class Notifier:
 
         return await asyncio.gather(*(attempt(name, each) for name in sorted(node.facts().nodes) for each in channels))
 
-    async def carry_out(self, request: DeliveryRequest) -> Delivery:
+    @handler
+    async def carry_out(self, request: Deliver) -> Delivery:
         if request.channel not in self._settings().destinations():
             raise RequestRefused(f"it has no settings for the {request.channel}")
         delivery = await courier.deliver(request.channel, self.node.directives[SETTINGS].details, request.notice)
@@ -137,17 +155,12 @@ class Notifier:
         failed = (channel for channel in self._channels.values() if channel.trouble)
         return [f"a {channel.name} message was not delivered: {channel.trouble}" for channel in failed]
 
-    async def run(self) -> None:
-        """Runs until it is cancelled, and does nothing while notifications are off."""
-        while True:
-            self.due.clear()
-            with self.node.background.attempt("looking for problems to report"):
-                try:
-                    await self._look()
-                except Exception:
-                    self.node.share_problems(None)  # Another node takes over.
-                    raise
-            await (asyncio.sleep(LOOK_S) if self.node.directives[SETTINGS].on else self.due.wait())
+    async def _look_or_yield(self) -> None:
+        try:
+            await self._look()
+        except Exception:
+            self.survey.shared = None  # Another node takes over.
+            raise
 
     def _apply_settings(self) -> None:
         """New settings are tried at once."""
@@ -162,7 +175,7 @@ class Notifier:
     async def _look(self) -> None:
         self._apply_settings()
         if not self._channels:
-            self.node.share_problems({})
+            self.survey.shared = {}
             return
         await self.survey.read_history()
         state = self.state()
@@ -227,11 +240,9 @@ class Notifier:
         return failures[0]
 
     async def _ask(self, name: str, channel: str, notice: Notice | None) -> Delivery:
-        request = DeliveryRequest(ident=uuid.uuid4().hex, channel=channel, notice=json.dumps(encode(notice)))
+        request = Deliver(node=name, channel=channel, notice=json.dumps(encode(notice)))
         try:
-            if name == self.node.config.me:
-                return await self.carry_out(request)
-            return decode(Delivery, await self.messenger.request(name, request, DELIVERY_S + 5))
+            return await (self.carry_out if name == self.node.config.me else self.router.ask)(request)
         except HaError as error:
             return Delivery(accepted=False, trouble=str(error))
 

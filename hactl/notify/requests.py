@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest
 from hactl.protocol.nodes import DirectiveIssued
 
 MAIL, WEBHOOK, HEARTBEAT = "mail", "webhook", "heartbeat"
+DELIVERY_S = 30.0
 NOTIFY_SUBJECT = "notify "
 """The subjects of the directives with the settings and the ledgers begin with this."""
 
@@ -18,6 +19,9 @@ class SetNotifications(RootRequest[DirectiveIssued]):
 
     VERB = "set-notifications"
     private: str = field(default="", repr=False)
+
+    def history_text(self) -> str:
+        return self.VERB if self.private else "remove-notifications"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,3 +47,25 @@ class SendTestMessages(RootRequest[tuple[DeliveryRow, ...]]):
     """Makes every node use every channel once."""
 
     VERB = "test-notifications"
+    WITHIN_S = DELIVERY_S + 10
+    IN_HISTORY = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Delivery:
+    accepted: bool
+    trouble: str = ""
+    """Why it failed, or which recipients of an accepted message were refused."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Deliver(RootRequest[Delivery]):
+    """Has a node deliver the JSON of a notice."""
+
+    VERB = "deliver"
+    RUNS_ON = Place.NODE
+    WITHIN_S = DELIVERY_S + 5
+    IN_HISTORY = False
+    node: str = ""
+    channel: str
+    notice: str

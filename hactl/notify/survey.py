@@ -43,6 +43,8 @@ def is_failover(entry: HistoryEntry) -> bool:
 @dataclass(slots=True)
 class ProblemSurvey:
     node: Node
+    shared: dict[str, ProblemReport] | None = field(default_factory=dict)
+    """The next report of this node includes them. None says that it cannot report."""
     _heard_since_s: dict[str, float] = field(default_factory=dict)
     _entries: dict[str, HistoryEntry | None] = field(default_factory=dict)
     """Every entry of the history is decoded only once. It is None unless it is a failover."""
@@ -67,7 +69,7 @@ class ProblemSurvey:
         node, me, quorum, peers = self.node, state.me, state.quorum, self.peers()
         now_s, unix_s = node.clock.monotonic_s(), int(node.clock.unix_ms()) // 1000
         own = keyed(state.problem_details or ())
-        node.share_problems({key: each for key, each in own.items() if not each.volume or key in observed})
+        self.shared = {key: each for key, each in own.items() if not each.volume or key in observed}
         self._heard_since_s = {name: self._heard_since_s.get(name, now_s) for name in peers}
         steady = [name for name, since_s in self._heard_since_s.items() if now_s - since_s >= STEADY_S]
         sightings = {

@@ -1,7 +1,7 @@
 """The changes that an administrator can make to a served volume, and their results.
 
-Each change is a dataclass. On the socket and between nodes, all of them share the flat format `VolumeChange`, which
-earlier releases understand: `to_json` writes it, and `VolumeChange.request` reads it.
+Each change is a dataclass. On the socket and between nodes, all of them share the flat format `VolumeChange`:
+`to_json` writes it, and `VolumeChange.request` reads it.
 """
 
 from __future__ import annotations
@@ -220,7 +220,6 @@ def to_json(change: ChangeRequest) -> str:
 class VolumeChange(FromAnyRelease):
     """Any `ChangeRequest`, as it is sent to the node that serves the volume."""
 
-    ident: str
     volume: str
     clients: tuple[str, ...] | None = None
     nodes: tuple[str, ...] | None = None
@@ -255,7 +254,6 @@ class VolumeChange(FromAnyRelease):
     compare_days: int | None = None
     retry: str = ""
     zero: tuple[int, ...] = ()
-    then_move: bool = False
 
     def request(self) -> ChangeRequest:
         """Returns the change that the fields describe. If they describe several, the first of this list wins."""

@@ -12,12 +12,14 @@ from hactl.protocol.codec import DaemonRequest, decode_refusal
 
 R = TypeVar("R")
 SOCKET = "/run/hactl/hactl.sock"
+_SLACK_S = 20.0
+"""hactld needs up to half of this to wait until all nodes have stored an order."""
 _SEE_LOG = "see `journalctl -u hactld`"
 
 
-def call(request: DaemonRequest[R], timeout_s: float = 30) -> R:
+def call(request: DaemonRequest[R], timeout_s: float | None = None) -> R:
     """Returns the reply. Raises what hactld raised, or CommandFailed if it does not answer."""
-    for reply in stream(request, timeout_s):
+    for reply in stream(request, timeout_s or request.time_limit_s() + _SLACK_S):
         return reply
     raise CommandFailed(f"hactld closed the connection without an answer; {_SEE_LOG}", Exit.UNKNOWN)
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Hashable, Mapping
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, field, fields, is_dataclass
+from enum import Enum, auto
 from functools import cache
 from types import NoneType, UnionType
 from typing import Any, ClassVar, Generic, Self, TypeVar, cast, get_args, get_origin, get_type_hints
@@ -33,25 +34,44 @@ class Payload:
     __slots__ = ("_received",)
 
 
+class Place(Enum):
+    """The node that carries out a request. A command always sends it to its own hactld, which passes it on."""
+
+    HERE = auto()
+    NODE = auto()
+    """The one in the field `node`."""
+    PRIMARY = auto()
+    """That of the volume in the field `volume`."""
+    LEADER = auto()
+    LEADER_OR_HERE = auto()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonRequest(Payload, Generic[R_co]):
-    """The type argument is the type of the reply. On the socket every argument is a string."""
+    """The type argument is the type of the reply, which must be an object or None unless the request runs `HERE`. On
+    the socket and between nodes, every argument is a string."""
 
     VERB: ClassVar[str]
+    RUNS_ON: ClassVar[Place] = Place.HERE
+    WITHIN_S: ClassVar[float] = 10.0
+
+    def time_limit_s(self) -> float:
+        """Returns how long the node that carries it out may take."""
+        return self.WITHIN_S
 
     def to_args(self) -> dict[str, str]:
         """Leaves out the fields that have their default value."""
         if hasattr(self, "_received"):
             return dict(self._received)
-        values = ((field, getattr(self, field.name)) for field in fields(self))
-        return {field.name: _to_text(value) for field, value in values if value != field.default}
+        values = ((each, getattr(self, each.name)) for each in fields(self))
+        return {each.name: to_text(value) for each, value in values if value != each.default}
 
     @classmethod
     def from_args(cls, args: Mapping[str, str]) -> Self:
         """Raises HaError if an argument is missing or malformed."""
-        given = [field.name for field in fields(cls) if field.name in args]
+        given = [each.name for each in fields(cls) if each.name in args]
         try:
-            return _remember(cls(**{name: _from_text(_hints(cls)[name], args[name]) for name in given}), args)
+            return _remember(cls(**{name: from_text(_hints(cls)[name], args[name]) for name in given}), args)
         except (TypeError, ValueError, RecursionError) as error:
             raise HaError(f"{cls.VERB}: {error!r}: {SAME_VERSION}") from error
 
@@ -69,8 +89,23 @@ class DaemonRequest(Payload, Generic[R_co]):
 class RootRequest(DaemonRequest[R_co]):
     """A request that changes something. Only root may send it."""
 
-    by: str = ""
+    IN_HISTORY: ClassVar[bool] = True
+    by: str = field(default="", repr=False)
     """The user who sent it. hactld fills this in."""
+
+    def history_text(self) -> str:
+        """Returns the request as the history shows it, such as "move v1 n2", or "" if it is not worth an entry."""
+        return command_line(self.VERB, self.shown_args())
+
+    def shown_args(self) -> dict[str, str]:
+        """Leaves out the fields with `repr=False`."""
+        hidden = {each.name for each in fields(self) if not each.repr}
+        return {name: value for name, value in self.to_args().items() if name not in hidden and value != "{}"}
+
+
+def command_line(verb: str, args: Mapping[str, str]) -> str:
+    bare = ("volume", "node", "nodes")
+    return " ".join([verb, *(value if name in bare else f"{name}={value}" for name, value in args.items() if value)])
 
 
 def encode(value: object) -> Any:
@@ -80,7 +115,7 @@ def encode(value: object) -> Any:
     if hasattr(value, "_received"):
         return value._received
     if is_dataclass(value):
-        return {field.name.removesuffix("_"): encode(getattr(value, field.name)) for field in fields(value)}
+        return {each.name.removesuffix("_"): encode(getattr(value, each.name)) for each in fields(value)}
     if isinstance(value, Mapping):
         return {key: encode(item) for key, item in value.items()}
     return [encode(item) for item in value] if isinstance(value, list | tuple) else value
@@ -133,18 +168,18 @@ def _remember(value: T, plain: object) -> T:
     return value
 
 
-def _to_text(value: object) -> str:
+def to_text(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, Mapping):
         return json.dumps(dict(value))
-    return ",".join(value) if isinstance(value, tuple) else str(value)
+    return ",".join(value) if isinstance(value, tuple | list) else str(value)
 
 
-def _from_text(kind: Any, text: str) -> object:
+def from_text(kind: Any, text: str) -> Any:
     kind = _required(kind)
     if kind is bool:
         return text == "yes"
-    if get_origin(kind) is Mapping:
+    if Mapping in (kind, get_origin(kind)):
         return dict(json.loads(text))
-    return tuple(text.split(",")) if get_origin(kind) is tuple else kind(text)
+    return tuple(text.split(",")) if tuple in (kind, get_origin(kind)) else kind(text)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from hactl.protocol.changes import LunEdit, LunLayout
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest
 from hactl.protocol.nodes import DirectiveIssued
 
 
@@ -25,6 +25,9 @@ class CheckLuns(RootRequest[CheckedLuns]):
     """Asks the primary for the volume's LUNs. It refuses if it could not make the `LunEdit` in the other fields."""
 
     VERB = "check-luns"
+    RUNS_ON = Place.PRIMARY
+    WITHIN_S = 15.0
+    IN_HISTORY = False
     volume: str
     joins: tuple[str, ...] = ()
     witness: str = ""
@@ -38,12 +41,13 @@ class ChangeStorage(RootRequest[DirectiveIssued]):
     With an empty edit, no earlier one begins any more, and hactld finishes what the label shows."""
 
     VERB = "change-storage"
+    RUNS_ON = Place.LEADER
     volume: str
     joins: tuple[str, ...] = ()
     witness: str = ""
     leaves: str = ""
-    before: tuple[str, ...] = ()
-    hosts: Mapping[str, str] = field(default_factory=dict)
+    before: tuple[str, ...] = field(default=(), repr=False)
+    hosts: Mapping[str, str] = field(default_factory=dict, repr=False)
     addresses: Mapping[str, str] = field(default_factory=dict)
     """The node and the address of each new local disk, by WWID."""
     network: str = ""
@@ -70,4 +74,5 @@ class EndOrders(RootRequest[None]):
     """Withdraws all orders for the volume with this UUID, because its disks are about to be imported."""
 
     VERB = "end-orders"
+    IN_HISTORY = False
     uuid: str

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from hactl.errors import RequestRefused
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest, command_line
 from nodewatch.ipc.view import ProbeView
 
 
@@ -119,6 +119,7 @@ class SetDrained(RootRequest[DirectiveIssued]):
     """Drains any node, or ends that. Unlike `DrainNode`, it outlasts restarts."""
 
     VERB = "set-drained"
+    RUNS_ON = Place.LEADER
     node: str
     on: bool
 
@@ -126,6 +127,7 @@ class SetDrained(RootRequest[DirectiveIssued]):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetMaintenance(RootRequest[DirectiveIssued]):
     VERB = "maintenance"
+    RUNS_ON = Place.LEADER
     on: bool
     for_s: int = 0
     """0 means that it does not expire."""
@@ -136,6 +138,7 @@ class ShareDisk(RootRequest[DirectiveIssued]):
     """Has a node export a disk that it has claimed, and the servers log in to it; or ends that."""
 
     VERB = "share-disk"
+    RUNS_ON = Place.LEADER
     wwid: str
     on: bool
     node: str = ""
@@ -168,12 +171,17 @@ class RunTrial(RootRequest[Mapping[str, object]]):
     """Runs one action of a preflight on a node (`storage_checks/relay.py`). The reply depends on the action."""
 
     VERB = "trial"
-    node: str
+    RUNS_ON = Place.NODE
+    IN_HISTORY = False
+    node: str = ""
     session: str
     act: str
     wwid: str
     args: Mapping[str, str]
-    timeout_s: float
+    timeout_s: float = 0.0
+
+    def time_limit_s(self) -> float:
+        return self.timeout_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,6 +196,7 @@ class AddNode(RootRequest[ConfigChangeBegun]):
     """The history shows a flag that is False, and leaves out one that is None."""
 
     VERB = "node-add"
+    RUNS_ON = Place.LEADER
     node: str
     number: int = 0
     addresses: tuple[str, ...]
@@ -197,21 +206,27 @@ class AddNode(RootRequest[ConfigChangeBegun]):
     settings: Mapping[str, str] | None = None
     """Those of the node's fence agent, as in `SetSettings`."""
 
+    def history_text(self) -> str:
+        return _without_values(self)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RemoveNode(RootRequest[ConfigChangeBegun]):
     VERB = "node-remove"
+    RUNS_ON = Place.LEADER
     node: str
     force: bool | None = None
 
 
 class RotateKey(RootRequest[ConfigChangeBegun]):
     VERB = "key-rotate"
+    RUNS_ON = Place.LEADER
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetTiming(RootRequest[ConfigChangeBegun]):
     VERB = "set-timing"
+    RUNS_ON = Place.LEADER
     values: Mapping[str, int]
 
 
@@ -220,6 +235,7 @@ class SetAddresses(RootRequest[ConfigChangeBegun]):
     """Changes the heartbeat links. A node that is not named keeps its addresses."""
 
     VERB = "set-addresses"
+    RUNS_ON = Place.LEADER
     addresses: Mapping[str, tuple[str, ...]]
 
 
@@ -228,7 +244,16 @@ class SetSettings(RootRequest[ConfigChangeBegun]):
     """`settings` has the JSON of each value (`hactl/config/editable.py`). A null restores the default."""
 
     VERB = "set-settings"
+    RUNS_ON = Place.LEADER
     settings: Mapping[str, str]
+
+    def history_text(self) -> str:
+        return _without_values(self)
+
+
+def _without_values(request: AddNode | SetSettings) -> str:
+    """The options of a fence agent are not for every reader."""
+    return command_line(request.VERB, request.shown_args() | {"settings": ",".join(request.settings or ())})
 
 
 ConfigRequest = AddNode | RemoveNode | RotateKey | SetTiming | SetAddresses | SetSettings

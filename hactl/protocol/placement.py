@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,16 +18,17 @@ class PlacementReply(Payload):
     subject: str = ""
     term: int = 0
     number: int = 0
-    """These three identify the directive that keeps the order. A leader of release 0.2.0 or earlier issues none."""
+    """These three identify the directive that keeps the order."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoveVolume(RootRequest[PlacementReply]):
     VERB = "move"
+    RUNS_ON = Place.LEADER
     volume: str
     node: str = ""
     """The leader chooses the node if this is empty."""
-    cause: str = "planned move"
+    cause: str = field(default="planned move", repr=False)
     now: bool = False
     """The move does not wait for idle lock holders."""
 
@@ -35,18 +36,21 @@ class MoveVolume(RootRequest[PlacementReply]):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartVolume(RootRequest[PlacementReply]):
     VERB = "start"
+    RUNS_ON = Place.LEADER
     volume: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StopVolume(RootRequest[PlacementReply]):
     VERB = "stop"
+    RUNS_ON = Place.LEADER
     volume: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FenceNode(RootRequest[PlacementReply]):
     VERB = "fence"
+    RUNS_ON = Place.LEADER
     node: str
     level: str = ""
 
@@ -54,6 +58,7 @@ class FenceNode(RootRequest[PlacementReply]):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnfenceNode(RootRequest[PlacementReply]):
     VERB = "unfence"
+    RUNS_ON = Place.LEADER
     node: str
     level: str = ""
     """With "power", the fence agent also switches the node on."""
@@ -64,6 +69,7 @@ class ConfirmOff(RootRequest[PlacementReply]):
     """An administrator has seen that the node has no power."""
 
     VERB = "confirm-off"
+    RUNS_ON = Place.LEADER
     node: str
 
 
@@ -107,7 +113,9 @@ class Explanation(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explain(DaemonRequest[Explanation]):
-    """Asks what would happen if the nodes in `lost` lost their power at the same time."""
+    """Asks what would happen if the nodes in `lost` lost their power at the same time. Only the leader knows what
+    was tried."""
 
     VERB = "explain"
+    RUNS_ON = Place.LEADER_OR_HERE
     lost: tuple[str, ...] = ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest
 from hactl.protocol.nodes import DirectiveIssued
 from hactl.protocol.status import ClusterStatus, MemberStatus, NodeStanding, VolumeState, Wanted
 
@@ -14,6 +14,7 @@ class RebootHosts(RootRequest[DirectiveIssued]):
     """Reboots these hosts in this order, or shuts them down together. Without any, it cancels the last such order."""
 
     VERB = "reboot-hosts"
+    RUNS_ON = Place.LEADER
     nodes: tuple[str, ...] = ()
     power_off: bool = False
 

@@ -1,11 +1,13 @@
-"""Requests about the disks, the address, the snapshots and the NFS clients of volumes."""
+"""Requests about the disks, the address and the NFS clients of volumes."""
 
 from __future__ import annotations
 
+import json
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from hactl.protocol.codec import DaemonRequest, Payload, RootRequest
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest, command_line
 
 RECORD_STOP_S = 45.0
 """Includes the 15 s that the disks may need to finish the writes of an earlier primary."""
@@ -17,12 +19,15 @@ class RescanDisks(RootRequest[None]):
 
     VERB = "rescan"
     volume: str = ""
-    after: str = ""
+    after: str = field(default="", repr=False)
     """The command that changed the disks of `volume` without hactld, for the history."""
-    removed: str = ""
+    removed: str = field(default="", repr=False)
     """The UUID of a volume that was removed."""
-    released: tuple[str, ...] = ()
+    released: tuple[str, ...] = field(default=(), repr=False)
     """The local disks from which that volume was removed. They are no longer shared afterwards."""
+
+    def history_text(self) -> str:
+        return self.after and command_line(self.after, self.shown_args())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,10 +35,25 @@ class SetVolume(RootRequest[Mapping[str, object]]):
     """Has the primary, `node`, change a volume. `changes.py` has the forms of `change` and of the reply."""
 
     VERB = "set-volume"
-    node: str
+    RUNS_ON = Place.NODE
+    node: str = ""
     change: str
     then_move: bool = False
-    """hactld also moves the volume, so that new settings take effect. If it does, the reply has `move_ordered`."""
+    """hactld also moves the volume, so that new settings take effect."""
+
+    def __post_init__(self) -> None:
+        if not isinstance(json.loads(self.change), dict):
+            raise ValueError("the change is not a JSON object")
+
+    def time_limit_s(self) -> float:
+        return 600.0 if any(map(json.loads(self.change).get, ("grow", "joins", "cancel"))) else 15.0
+
+    def history_text(self) -> str:
+        shown = {"node": self.node}
+        for name, value in json.loads(self.change).items():
+            shown[name] = ",".join(map(str, value)) if isinstance(value, list) else str(value or "")
+        # `volume compare` asks for its progress every second.
+        return "" if shown.get("compare") == "show" else command_line(self.VERB, shown)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,8 +111,11 @@ class WriteStop(RootRequest[None]):
     """Has `node` write "stopped" to the label of a volume that no node holds."""
 
     VERB = "record-stop"
+    RUNS_ON = Place.NODE
+    WITHIN_S = RECORD_STOP_S + 5
+    IN_HISTORY = False
     volume: str
-    node: str
+    node: str = ""
     force: bool = False
 
 
@@ -114,53 +137,28 @@ class NodeNetworks(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeAddress(DaemonRequest[Mapping[str, NodeNetworks]]):
+    """Has every node answer a `ProbeFromNode`."""
+
     VERB = "probe-address"
     address: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotRow(Payload):
-    name: str
-    size_bytes: int
-    used_percent: float | None
-    mounted: bool
-    scheduled: bool = False
-    discarded: bool = False
-    holds: tuple[str, ...] = ()
-    protected: tuple[str, ...] = ()
-    frees_bytes: int | None = None
+class ProbeFromNode(DaemonRequest[NodeNetworks]):
+    """Asks a node for its addresses, and whether a host on its networks uses this one."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotReply(Payload):
-    """The JSON has only the fields that belong to the verb."""
-
-    name: str = ""
-    removed: tuple[str, ...] = ()
-    path: str = ""
-    snapshots: tuple[SnapshotRow, ...] = ()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ManageSnapshots(RootRequest[SnapshotReply]):
-    """`node` is the primary. `verb` is create, remove, mount, unmount, hold, release, list or measure. The last is a
-    list with current sizes. `tag` names a hold. With `spare`, a create removes no protected snapshot."""
-
-    VERB = "snapshot"
-    node: str
-    volume: str
-    verb: str
-    name: str
-    keep: int
-    tag: str = ""
-    spare: bool = False
+    VERB = "probe-from-node"
+    RUNS_ON = Place.NODE
+    WITHIN_S = 5.0
+    node: str = ""
+    address: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeClient(Payload):
-    """`fs.nfs.clients.ClientRow` explains the fields."""
+    """`fs.nfs.clients.ClientRow` explains the fields. The command adds `volume`."""
 
-    volume: str
+    volume: str = ""
     id: str
     name: str
     address: str | None
@@ -174,16 +172,25 @@ class VolumeClient(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetClients(DaemonRequest[tuple[VolumeClient, ...]]):
+class ClientList(Payload):
+    clients: tuple[VolumeClient, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetClients(DaemonRequest[ClientList]):
     VERB = "clients"
+    RUNS_ON = Place.PRIMARY
+    WITHIN_S = 15.0
     volume: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EvictClient(RootRequest[tuple[VolumeClient, ...]]):
+class EvictClient(RootRequest[ClientList]):
     """Evicts a client by its id, unless it has sent something within `silent_s`. Returns the other clients."""
 
     VERB = "evict"
+    RUNS_ON = Place.PRIMARY
+    WITHIN_S = 15.0
     volume: str
     client: str
     name: str = ""
@@ -211,7 +218,13 @@ class RelayCommand(RootRequest[CommandOutput]):
     """Starts `hactl volume WORDS` on a node, or asks for more output of a `job`. `words` are quoted as for a shell."""
 
     VERB = "relay-command"
-    node: str
+    RUNS_ON = Place.NODE
+    WITHIN_S = 15.0
+    IN_HISTORY = False
+    node: str = ""
     words: str = ""
     job: int = 0
     offset: int = 0
+
+    def __post_init__(self) -> None:
+        shlex.split(self.words)

@@ -12,7 +12,7 @@ from fs.mount._file_system import ThinSnapshots
 from fs.mount.thin.schedule import SnapshotSchedule
 from hactl.volume.local import LocalVolume
 from hactl.volume.steps.departure import UNITS_S
-from hactl.volume.upkeep.step import step, thin_snapshots
+from hactl.volume.upkeep.step import step
 
 MEASURE_S, _POLL_S = 20.0, 0.1
 
@@ -35,6 +35,11 @@ async def tend_snapshots(volume: LocalVolume) -> None:
     if is_due:
         await step(volume, lambda _: own.make_scheduled(now_s()))
         await publish(volume, own)
+
+
+async def thin_snapshots(volume: LocalVolume) -> ThinSnapshots | None:
+    own = await step(volume, lambda service: service.file_system.snapshots)
+    return own if isinstance(own, ThinSnapshots) and own.has_pool else None
 
 
 async def protect_by_default(volume: LocalVolume) -> None:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, tzinfo
+from functools import partial
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
 from fs.kernel._atomic_file import write_atomic
-from hactl.background import Background
+from hactl.background import Job, JobOwner
 from hactl.cluster.history.store import History
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement import PlacementPlan
@@ -43,7 +44,6 @@ class Exerciser:
     clock: HostClock
     files: FileThread
     history: History
-    background: Background
     move: Callable[[str, str], str]
     leading: Callable[[], tuple[ClusterFacts, PlacementPlan | None] | None]
     standing_by: Callable[[], Mapping[str, Sequence[str]]]
@@ -52,6 +52,7 @@ class Exerciser:
     swap: Swap | None = None
     waits: str = ""
     """Why no swap begins though the window is open."""
+    _loading: asyncio.Task[object] | None = None
     _zone: tzinfo = field(init=False)
 
     def __post_init__(self) -> None:
@@ -60,15 +61,16 @@ class Exerciser:
             raise HaError(mistake)
         self._zone = UTC if self.config.zone == "UTC" else ZoneInfo(self.config.zone)
 
-    async def run(self) -> None:
-        """For ever."""
-        reads, swaps = "the scheduled read test", "the scheduled role swap"
-        with self.background.attempt(reads):
-            await self.load()
-        await asyncio.gather(
-            self.background.repeat(reads, self.read_due, EVERY_S),
-            self.background.repeat(swaps, self.swap_due, EVERY_S),
-        )
+    def schedule(self, owner: JobOwner) -> None:
+        """Both jobs first wait for the results of earlier windows."""
+
+        async def after_loading(work: Callable[[], Awaitable[None]]) -> None:
+            self._loading = self._loading or owner.background.start(self.load())
+            await asyncio.wait([self._loading])
+            await work()
+
+        Job(owner, "the scheduled read test", partial(after_loading, self.read_due), EVERY_S)
+        Job(owner, "the scheduled role swap", partial(after_loading, self.swap_due), EVERY_S)
 
     async def load(self) -> None:
         """The results of earlier windows. A file that cannot be read is logged and replaced."""
@@ -76,7 +78,7 @@ class Exerciser:
             self.record = structure(ExerciseRecord, json.loads(await self.files.result(self.path.read_text)))
         except FileNotFoundError:
             return
-        except (OSError, ValueError) as wrong:
+        except (HaError, OSError, ValueError) as wrong:
             _log.info("%s is not used, and will be replaced: %s", self.path, wrong)
 
     def _keep(self, record: ExerciseRecord) -> None:

@@ -1,6 +1,6 @@
 """Carries the actions of a preflight from the command on one node to the process that tests the device on another.
 
-    hactl preflight --> hactld here --PreflightRequest--> hactld there --> python -m fencing.preflight._session
+    hactl preflight --> hactld here --RunTrial--> hactld there --> python -m fencing.preflight._session
 
 A node runs one preflight at a time. hactld itself touches no device here.
 """
@@ -13,13 +13,13 @@ import json
 import logging
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from hactl.background import in_pool
-from hactl.cluster.messages import PreflightRequest
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
+from hactl.protocol.handling import handler
 from hactl.protocol.nodes import RunTrial
 from hactl.storage_checks.results import PreflightResult, PreflightResults
 
@@ -28,7 +28,6 @@ _log = logging.getLogger(__name__)
 IDLE_S = 30.0
 """A session without a request for so long was abandoned: another preflight may take its place."""
 END_S = 20.0
-ANSWER_SLACK_S = 10.0
 LINE_BYTES_MAX = 1 << 20
 COMMAND = (sys.executable, "-m", "fencing.preflight._session")
 HOST_FACTS = "host-facts"
@@ -56,8 +55,7 @@ def trial(
     session: str, node: str, act: str, wwid: str, args: Mapping[str, str], timeout_s: float
 ) -> Mapping[str, object]:
     """Has hactld carry one action of a command to a node. Raises RequestRefused if it failed there."""
-    request = RunTrial(node=node, session=session, act=act, wwid=wwid, args=args, timeout_s=timeout_s)
-    return call(request, timeout_s + ANSWER_SLACK_S)
+    return call(RunTrial(node=node, session=session, act=act, wwid=wwid, args=args, timeout_s=timeout_s))
 
 
 class PreflightProcess:
@@ -72,9 +70,9 @@ class PreflightProcess:
         self._input, self._output = process.stdin, process.stdout
         self._turn = asyncio.Lock()
 
-    async def run(self, request: PreflightRequest) -> dict[str, object]:
+    async def run(self, request: RunTrial) -> dict[str, object]:
         """Raises RequestRefused if the action failed, HaError if the process ended."""
-        line = {"ident": request.ident, "act": request.act, "wwid": request.wwid, "args": request.args}
+        line = {"ident": request.session, "act": request.act, "wwid": request.wwid, "args": request.args}
         async with self._turn:
             try:
                 self._input.write(json.dumps(line).encode() + b"\n")
@@ -103,12 +101,17 @@ class PreflightRelay:
     argv: Sequence[str]
     results: PreflightResults
     now_s: Callable[[], float]
+    actions: dict[str, Callable[[str, Mapping[str, str]], Awaitable[dict[str, object]]]] = field(default_factory=dict)
+    """Further actions without a session. Each gets its name and its arguments."""
     _process: PreflightProcess | None = None
     _used_s: float = 0.0
     """When the process last began or ended an action."""
 
-    async def carry_out(self, request: PreflightRequest) -> dict[str, object]:
+    @handler
+    async def carry_out(self, request: RunTrial) -> dict[str, object]:
         """Raises HaError or OSError."""
+        if request.act in self.actions:
+            return await self.actions[request.act](request.act, request.args)
         if request.act == "begin":
             return await self._begin(request.session)
         if request.act == HOST_FACTS:

@@ -1,30 +1,22 @@
-"""Carries out an administrator's requests for a volume that this node serves: changes, and snapshots."""
+"""Carries out an administrator's requests to change a volume that this node serves."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict, replace
 from functools import partial
 from typing import assert_never
 
 from fencing.errors import FencingError, some
-from fencing.label import ADOPTED
 from fs.address.links.parents import names_on
 from fs.errors import FsError
 from fs.model import PROTECT_DAYS_MAX, interfaces
-from fs.mount import snapshots
-from fs.mount._file_system import Snapshots
 from fs.rules.syntax import rules_of, table_of
-from hactl.background import in_pool
-from hactl.cluster import messages
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
-from hactl.protocol.codec import convert
 from hactl.protocol.nodes import refuse_mixed_releases
-from hactl.protocol.volumes import SnapshotRow
-from hactl.snapshots.upkeep import measure, publish, trim
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import changed_label, lacks_project_quotas, with_settings
 from hactl.volume.state_machine import VolumePhase
@@ -32,7 +24,6 @@ from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.upkeep import chores
-from hactl.volume.upkeep.step import step, thin_snapshots
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +36,7 @@ async def change(
     """Raises HaError if the change is refused or fails. `note_move` is called BEFORE settings are written that need
     a move."""
     result: changes.Grown | changes.Cancelled | None = None
-    with _as_ha_error(request.volume, (FencingError, HandleLost, OSError)):
+    with as_ha_error(request.volume):
         match request:
             case changes.ChangeSettings(replaces=str()):
                 await _change_exports(volume, request)
@@ -73,12 +64,12 @@ async def change(
 
 
 @contextmanager
-def _as_ha_error(name: str, failures: tuple[type[Exception], ...]) -> Iterator[None]:
+def as_ha_error(name: str) -> Iterator[None]:
     try:
         yield
     except FsError as error:
         raise HaError(f"volume {error}") from error
-    except failures as error:
+    except (FencingError, HandleLost, OSError) as error:
         raise HaError(f"volume {name}: {error}") from error
 
 
@@ -183,66 +174,3 @@ async def _change_luns(volume: LocalVolume, request: changes.LunRequest) -> None
         await _refuse_growth_with_errors(volume)
     if label := await volume.changes.begin(request):
         volume.relabel(label)
-
-
-async def snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:
-    """A volume that begins to leave this node does not wait for a new snapshot, which is refused then."""
-    executor = volume.runtime.executor
-    if volume.label.stack == ADOPTED:
-        raise RequestRefused(f"volume {request.volume} was adopted, so hactl cannot make snapshots of it")
-    with _as_ha_error(request.volume, (FencingError, HandleLost, OSError)):
-        if volume.label.thin:
-            return await _thin_snapshot(volume, request)
-        if request.verb == "create":
-            await _note_snapshots(volume, True)
-            own = await executor.on_service(lambda service: service.file_system.snapshots)
-            await in_pool(own.flush)
-            if not volume.served or volume.label.volume != request.volume:
-                raise volume.node.not_served(request.volume)
-        new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
-        result = await executor.on_snapshots(lambda own: _on_snapshots(request, own, new))
-        if isinstance(result, messages.SnapshotRemoved) and not result.left:
-            await _note_snapshots(volume, False)
-    return result
-
-
-async def _thin_snapshot(volume: LocalVolume, request: messages.SnapshotRequest) -> messages.SnapshotResult:
-    if (own := await thin_snapshots(volume)) and request.verb == "create":
-        await trim(volume, own)
-    if own and request.verb == "measure":
-        await measure(volume, own)
-    new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
-    result = await step(volume, lambda service: _on_snapshots(request, service.file_system.snapshots, new))
-    if own and request.verb in ("create", "remove"):
-        with suppress(RequestRefused, FsError, OSError):  # The change is durable, and the upkeep tries this again.
-            await publish(volume, own)
-    return result
-
-
-async def _note_snapshots(volume: LocalVolume, present: bool) -> None:
-    """The label shows snapshots from BEFORE the first one is made until the last one is gone."""
-    if volume.label.snapshots is not present:
-        disk, executor = volume.storage.disk, volume.runtime.executor
-        volume.relabel(await executor.on_disk(lambda: disk.note(lambda label: replace(label, snapshots=present))))
-
-
-def _on_snapshots(request: messages.SnapshotRequest, own: Snapshots, new: str) -> messages.SnapshotResult:
-    match request.verb:
-        case "create":
-            name, removed = own.make(new, request.keep, spare=request.spare)
-            return messages.SnapshotMade(name=name, removed=removed)
-        case "remove":
-            return messages.SnapshotRemoved(left=own.remove(request.name))
-        case "mount":
-            return messages.SnapshotMounted(name=own.mount(request.name), path=str(own.path))
-        case "unmount":
-            own.unmount()
-        case "hold" | "release":
-            own.hold(request.name, request.tag, held=request.verb == "hold")
-        case "list" | "measure":
-            mounted = own.mounted()
-            rows = (convert(SnapshotRow, each, mounted=each.name == mounted) for each in own.listed())
-            return messages.SnapshotList(snapshots=tuple(rows))
-        case _:
-            raise RequestRefused(f"this release does not support the snapshot action {request.verb!r}")
-    return None

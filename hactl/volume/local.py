@@ -11,7 +11,7 @@ from fencing.label import ADAPTIVE, Label, MemberState
 from fencing.mirror import members
 from fs.model import Usage
 from fs.mount.snapshots import PoolUsage
-from hactl.background import Background
+from hactl.background import Background, Job, JobOwner
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import (
@@ -55,6 +55,17 @@ OVERDUE_S = 1.0
 """A check that takes longer is reported, so that the leader learns of a common pause before a primary gives up."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Chore:
+    """Work of a feature on each served volume to which it applies (`upkeep/chores.py`)."""
+
+    purpose: str
+    failure: str
+    """It says what the volume lacks while the work fails."""
+    applies: Callable[[Label], bool]
+    run: Callable[[LocalVolume], Awaitable[None]]
+
+
 @dataclass(slots=True, kw_only=True)
 class NodeContext:
     """What all volumes of a node share."""
@@ -82,6 +93,8 @@ class NodeContext:
     """Returns whether this node has a leg, and therefore logs in to local disks."""
     await_closed_sessions: Callable[[str], None] = lambda wwid: None
     """Blocks while a disk that this node exports has commands of a closed session. Raises HaError if they last."""
+    has_outdated_session: Callable[[str], bool] = lambda wwid: False
+    """Returns whether this node still reaches a local disk at a former address."""
     writes_ended: Callable[[str], Coroutine[Any, Any, bool]] | None = None
     """Asks the host of a local disk whether the writes of its closed sessions have ended."""
     is_move_due: Callable[[str, int], bool] = lambda uuid, epoch: False
@@ -91,6 +104,7 @@ class NodeContext:
     """Like `changed`, for a volume that has cleared its own `reported`."""
     keepalive: Callable[[], None] = lambda: None
     """Tells node watch at once whether the volumes may be served without hactld."""
+    chores: list[Chore] = field(default_factory=list)
     turns: Turns = field(default_factory=lambda: Turns(1))
     copy_turns: CopyTurns = field(default_factory=CopyTurns)
     polled_mirrors: set[object] = field(default_factory=set)
@@ -117,6 +131,7 @@ class LocalVolume:
     changes: LunChanges
     runtime: VolumeRuntime
     monitor: HealthMonitor
+    jobs: JobOwner
     renamed: Callable[[LocalVolume, Label], None]
     """Receives a label with another name, and applies it unless that name is taken."""
     claims: dict[str, str]
@@ -143,9 +158,9 @@ class LocalVolume:
     backups: dict[str, int] = field(default_factory=dict)
     failed_backups: dict[str, str] = field(default_factory=dict)
     """What has gone wrong with each backup job since its last success."""
-    chores: set[str] = field(default_factory=set)
+    chores: dict[Chore, Job] = field(default_factory=dict)
     failed_chores: dict[str, str] = field(default_factory=dict)
-    """These two have the running and the failed work of `upkeep/chores.py`."""
+    """These two have the work, and the failures, of `upkeep/chores.py`."""
     paths: PathCount = field(default_factory=PathCount)
     usage: Usage | None = None
     """Of its file system, when it was last served here."""
@@ -181,6 +196,7 @@ class LocalVolume:
     def drop(self) -> None:
         """The disk's thread may be waiting for a disk that is gone, so the disks are closed when that wait ends."""
         self.dropped = True
+        self.jobs.close()
         self.node.background.start(self.runtime.executor.on_disk(self.storage.disk.close))
         self.runtime.executor.close()
 

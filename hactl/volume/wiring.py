@@ -12,6 +12,7 @@ from fencing.label import ADOPTED, MIRROR, Label
 from fencing.port import Lun
 from fs._service import VolumeService
 from fs.address.links.parents import names_on
+from hactl.background import JobOwner
 from hactl.cluster.messages import OrderNumber
 from hactl.config.local_disks import is_local
 from hactl.volume.changes.adopted import AdoptedChanges
@@ -74,6 +75,7 @@ def make_volume(
         changes=changes,
         runtime=runtime,
         monitor=HealthMonitor(runtime, links, node.batch),
+        jobs=JobOwner(node.background),
         renamed=renamed,
         claims={label.volume_uuid: luns.identify()},
         checked_s=node.clock.monotonic_s(),

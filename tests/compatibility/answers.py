@@ -60,7 +60,8 @@ class SimulatedSocket:
     def handlers(self):
         """Returns the type and the handler of each request, by its verb."""
         handlers = self.cluster.leader().daemon.handlers
-        return {kind.VERB: (kind, handler) for kind, handler in {**handlers.verbs(), **handlers.streams()}.items()}
+        verbs = dict.fromkeys(handlers.router.kinds.values(), handlers.router.answer)
+        return {kind.VERB: (kind, handler) for kind, handler in {**verbs, **handlers.streams()}.items()}
 
     def ask(self, verb, **args):
         kind, handler = self.handlers()[verb]

@@ -212,7 +212,7 @@ print(time.monotonic() - begin)
 TAKE_SNAPSHOTS = """
 import os
 from hactl.protocol.client import call
-from hactl.protocol.volumes import ManageSnapshots
+from hactl.snapshots.requests import ManageSnapshots
 def manage(verb):
     return call(ManageSnapshots(node=os.uname().nodename, volume="v1", verb=verb, name="", keep=64))
 while len(manage("list").snapshots) < 64:

@@ -254,7 +254,7 @@ class Administrator:
 
         async def ask() -> None:
             try:
-                await daemon.handlers.verbs()[type(request)](request)
+                await daemon.handlers.router.answer(request)
             except HaError as error:
                 end(Reply.UNKNOWN if isinstance(error, NoAnswer) else Reply.REFUSED, str(error))
             except Exception as error:

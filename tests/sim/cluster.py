@@ -403,6 +403,7 @@ def seams(world: World) -> Iterator[None]:
             "nodewatch.consensus._reserved_file.write": files.write_reserved,
             "nodewatch.consensus._reserved_file.reserve": files.reserve,
             "hactl.config.files.write_atomic": files.write,
+            "hactl.cluster.releases.write_atomic": files.write,
             "hactl.config.files.ConfigFile.keys": lambda self: (KEY,),
             "hactl.volume.health.helper_check.installation": lambda: process().host.python_error,
             "hactl.volume.health.helper_check.trial": lambda: process().host.python_error,

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 from hactl.api.handlers import Handlers
 from hactl.api.recent_log import RecentLog
-from hactl.api.routing import FOR_LEADER
 from hactl.config.settings import Paths
 from hactl.daemon.parts import DaemonParts
 from hactl.daemon.service import Hactld
@@ -609,7 +608,7 @@ class DaemonProcess(Process):
     def command(self, verb: str, args: dict[str, str]) -> Coroutine[Any, Any, object]:
         """`hactl VERB` on this host, for a verb that the leader carries out."""
         assert self.handlers is not None
-        return self.handlers.router.ask_leader(FOR_LEADER[verb].from_args(args))
+        return self.handlers.router.ask(self.handlers.router.kinds[verb].from_args(args))
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
         assert self.loop is not None

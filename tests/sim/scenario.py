@@ -84,7 +84,7 @@ class Scenario(Cluster):
 
     def call(self, host: Host, request: Any) -> Any:
         """Sends a request to the socket of hactld. Returns the reply, or raises the error."""
-        task = host.daemon.loop.create_task(host.daemon.handlers.verbs()[type(request)](request))
+        task = host.daemon.loop.create_task(host.daemon.handlers.router.answer(request))
         self.until(task.done)
         return task.result()
 

@@ -24,7 +24,7 @@ def test_every_node_answers(kind: type[GetStatus | GetNodes]) -> None:
         world.run_until(4000.0)
         for host in cluster.hosts.values():
             assert host.daemon.handlers is not None
-            answer = asyncio.run(host.daemon.handlers.verbs()[kind](kind()))
+            answer = asyncio.run(host.daemon.handlers.router.answer(kind()))
             received = kind().parse_reply(json.loads(json.dumps(encode(answer))))
             assert received == (tuple(answer) if kind is GetNodes else answer)
         cluster.bury()

@@ -8,7 +8,8 @@ from hactl.config.storage_orders import ordered_moves
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings, to_json
 from hactl.protocol.nodes import DrainNode
-from hactl.protocol.volumes import ManageSnapshots, SetVolume
+from hactl.protocol.volumes import SetVolume
+from hactl.snapshots.requests import ManageSnapshots
 
 from .kernel import NoSnapshots, SimVolumeService
 from .outages import complaints
@@ -103,7 +104,7 @@ def test_a_volume_gets_snapshots_only_if_every_node_could_release_it(monkeypatch
 def test_the_node_that_asked_for_a_change_knows_its_effect_when_the_reply_arrives():
     async def change(host, weight):
         request = SetVolume(node=primary.name, change=to_json(ChangeSettings(volume="v1", weight=weight)))
-        await host.daemon.handlers.verbs()[SetVolume](request)
+        await host.daemon.handlers.router.answer(request)
         return host.daemon.node.facts().reports_of("v1")[primary.name].weight
 
     with scenario() as cluster:

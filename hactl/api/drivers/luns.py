@@ -1,22 +1,35 @@
-"""Carries out the orders that change LUNs or settings. `hactl/volume/changes/next_step.py` decides."""
+"""Carries out the requests and orders that change LUNs or settings. `hactl/volume/changes/next_step.py` decides."""
 
 from __future__ import annotations
 
-import asyncio
+import json
 import logging
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
+from functools import partial
 
+from hactl.api import directives
+from hactl.api.errands import Errands
+from hactl.api.leading import place
 from hactl.api.routing import Router
+from hactl.api.status.disks import change_progress
+from hactl.background import Job
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import OrderReport
 from hactl.cluster.placement import PlacementPlan, candidates
+from hactl.cluster.placement.disk_orders import require_storage_orders
 from hactl.cluster.placement.effects import knows_all_orders
 from hactl.config.directives import DISK_SUBJECT, Directive
 from hactl.config.storage_orders import StorageOrder, ordered_moves, pending_orders, settings_of, storage_of
 from hactl.errors import HaError
+from hactl.feature import Feature
 from hactl.node import Node
-from hactl.protocol.changes import LunEdit
+from hactl.protocol.changes import LunEdit, VolumeChange
+from hactl.protocol.codec import SAME_VERSION, convert
+from hactl.protocol.handling import handler
+from hactl.protocol.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
 from hactl.protocol.placement import MoveVolume
+from hactl.protocol.volumes import SetVolume
 from hactl.volume import admin
 from hactl.volume.changes.check import check_luns
 from hactl.volume.changes.next_step import (
@@ -29,6 +42,7 @@ from hactl.volume.changes.next_step import (
     settings_step,
 )
 from hactl.volume.local import LocalVolume
+from nodewatch.decode import structure
 
 _log = logging.getLogger(__name__)
 
@@ -39,29 +53,58 @@ MOVE_AGAIN_MS, MOVE_AGAIN_MAX_MS = 2000, 300_000
 
 
 @dataclass(slots=True, kw_only=True)
-class ChangeDriver:
+class ChangeDriver(Feature):
     """All methods run on the event loop. The dictionaries and sets hold UUIDs of volumes."""
 
     node: Node
     router: Router
-    due: asyncio.Event = field(default_factory=asyncio.Event)
-    """It is set when a directive has changed."""
+    errands: Errands
+    _job: Job = field(init=False)
     _beginning: set[str] = field(default_factory=set)
     _refusals: dict[str, OrderReport] = field(default_factory=dict)
     _moves: dict[str, tuple[int, int]] = field(default_factory=dict)
     """How many moves this leader has ordered, and when it may order the next."""
     _movable_ms: dict[str, int] = field(default_factory=dict)
 
-    async def run(self) -> None:
-        """Runs until it is cancelled, and does nothing while no order is pending."""
-        while True:
-            self.due.clear()
-            with self.node.background.attempt("changing the LUNs of volumes"):
-                self.advance()
-            known = self.node.directives.known
-            await (asyncio.sleep(PASS_S) if pending_orders(known) or ordered_moves(known) else self.due.wait())
+    def __post_init__(self) -> None:
+        self._job = Job(self.node.jobs, "changing the LUNs of volumes", self._advance, self._period_s)
 
-    def advance(self) -> None:
+    def _period_s(self) -> float | None:
+        known = self.node.directives.known
+        return PASS_S if pending_orders(known) or ordered_moves(known) else None
+
+    def on_directives(self) -> None:
+        self._job.resume()
+
+    def subjects_of(self, volume_uuid: str) -> Iterable[str]:
+        return storage_of(volume_uuid), settings_of(volume_uuid)
+
+    @handler
+    async def set_volume(self, request: SetVolume) -> object:
+        try:
+            change = structure(VolumeChange, json.loads(request.change))
+        except ValueError as error:
+            raise HaError(f"set-volume: {error}: {SAME_VERSION}") from error
+        volume = self.node.volumes.served(change.volume)
+        order = partial(directives.order_settings, self.node, volume.label.volume_uuid, volume.epoch)
+        result = await admin.change(volume, change.request(), partial(order, moves=False))
+        if change.name:
+            self.router.rescan()
+        if request.then_move:
+            order(moves=True)
+        self.node.report_now()  # The command follows the change in the status of its own node.
+        return {"move_ordered": True} if request.then_move else result  # The command of 0.5.0 would move it again.
+
+    @handler
+    async def check(self, request: CheckLuns) -> CheckedLuns:
+        require_storage_orders(self.node.facts())
+        return await check_luns(self.node.volumes.served(request.volume).changes, convert(LunEdit, request))
+
+    @handler
+    async def progress(self, request: GetChange) -> ChangeProgress:
+        return change_progress(request.uuid, self.node.facts())
+
+    async def _advance(self) -> None:
         node, orders = self.node, pending_orders(self.node.directives.known)
         settings = ordered_moves(node.directives.known)
         self._moves = {uuid: moves for uuid, moves in self._moves.items() if uuid in orders or uuid in settings}
@@ -100,7 +143,7 @@ class ChangeDriver:
                 refusal=refused.refusal
                 if refused and (refused.serial, refused.epoch) == (serial, volume.epoch)
                 else "",
-                outdated_sessions=any(map(self.node.local_disks.has_outdated_session, layout.wwids)),
+                outdated_sessions=any(map(volume.node.has_outdated_session, layout.wwids)),
             )
             if before is None or layout.needs_move > before.layout.needs_move:
                 self.router.rescan()  # The other nodes must find the new LUNs, and later read the new label.
@@ -117,7 +160,7 @@ class ChangeDriver:
         try:
             await check_luns(volume.changes, order.edit)
             if untested := [wwid for wwid in order.edit.new if wwid not in label.loose]:
-                await self.router.errands.test_luns(untested, label.risk)
+                await self.errands.test_luns(untested, label.risk)
             serial = self.node.directives[storage_of(label.volume_uuid)].serial
             if volume.served and (serial, volume.epoch) == (reported.serial, reported.epoch):
                 await admin.change(volume, order.edit.request(label.volume))
@@ -149,4 +192,4 @@ class ChangeDriver:
         count, earliest_ms = self._moves.get(uuid := facts.uuid(move.volume), (0, 0))
         if facts.now_ms >= earliest_ms:
             self._moves[uuid] = count + 1, facts.now_ms + min(MOVE_AGAIN_MS << count, MOVE_AGAIN_MAX_MS)
-            self.router.place(move)
+            place(self.node, move)

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from hactl.background import Job
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.disk_orders import require_storage_orders
 from hactl.cluster.placement.effects import knows_all_orders
 from hactl.config.directives import NO_DIRECTIVE, Directive
 from hactl.config.reboot_order import PATIENCE_MS, REBOOT, TURN_MS, RebootOrder
 from hactl.errors import RequestRefused
+from hactl.feature import Feature
 from hactl.node import Node
-from hactl.protocol.rolling import RebootHosts, RebootProgress
+from hactl.protocol.handling import handler
+from hactl.protocol.rolling import GetReboot, RebootHosts, RebootProgress
 from hactl.protocol.status import ClusterStatus
 from nodewatch._host import NOTICE
 
@@ -49,28 +51,35 @@ def reboot_progress(state: ClusterStatus, facts: ClusterFacts) -> RebootProgress
 
 
 @dataclass(slots=True, kw_only=True)
-class RebootDriver:
+class RebootDriver(Feature):
     """All methods run on the event loop. `systemctl` gets "reboot" or "poweroff"."""
 
     node: Node
     state: Callable[[], ClusterStatus]
     systemctl: Callable[[str], Awaitable[None]]
-    due: asyncio.Event = field(default_factory=asyncio.Event)
-    """It is set when a directive has changed."""
+    _job: Job = field(init=False)
     _obeyed: tuple[int, int] | None = None
 
-    async def run(self) -> None:
-        """Runs until it is cancelled, and does nothing while no order is pending."""
-        while True:
-            self.due.clear()
-            order = None
-            with self.node.background.attempt("rebooting or shutting down"):
-                now_ms = int(self.node.clock.unix_ms())
-                if order := RebootOrder.pending(self.node.directives[REBOOT], now_ms):
-                    await self._advance(order, self.node.facts(), now_ms)
-            await (asyncio.sleep(PASS_S) if order else self.due.wait())
+    def __post_init__(self) -> None:
+        self._job = Job(self.node.jobs, "rebooting or shutting down", self._advance, self._period_s)
 
-    async def _advance(self, order: RebootOrder, facts: ClusterFacts, now_ms: int) -> None:
+    def _pending(self) -> RebootOrder | None:
+        return RebootOrder.pending(self.node.directives[REBOOT], int(self.node.clock.unix_ms()))
+
+    def _period_s(self) -> float | None:
+        return PASS_S if self._pending() else None
+
+    def on_directives(self) -> None:
+        self._job.resume()
+
+    @handler
+    async def progress(self, request: GetReboot) -> RebootProgress:
+        return reboot_progress(self.state(), self.node.facts())
+
+    async def _advance(self) -> None:
+        if (order := self._pending()) is None:
+            return
+        facts, now_ms = self.node.facts(), int(self.node.clock.unix_ms())
         node, directive = self.node, facts.orders[REBOOT]
         if node.leads and node.leader.plan is not None and knows_all_orders(node.leader.plan, facts):
             after = order.advanced(self.state(), _boots(facts), now_ms)[0]

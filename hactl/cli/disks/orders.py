@@ -86,7 +86,7 @@ def checked_luns(name: str, edit: LunEdit = NO_EDIT) -> CheckedLuns:
 
     def ask() -> CheckedLuns | RequestRefused:
         try:
-            return call(CheckLuns(volume=name, **asdict(edit)), CHECK_S)
+            return call(CheckLuns(volume=name, **asdict(edit)))
         except RequestRefused as error:
             if error.refusal is not RefusalCode.BUSY:
                 raise

@@ -334,8 +334,8 @@ def able_server(volume: VolumeStatus) -> str:
     return volume.server
 
 
-def set_volume(server: str, change: ChangeRequest, timeout_s: float = 30) -> Mapping[str, object]:
-    return call(SetVolume(node=server, change=to_json(change)), timeout_s)
+def set_volume(server: str, change: ChangeRequest) -> Mapping[str, object]:
+    return call(SetVolume(node=server, change=to_json(change)))
 
 
 def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:

@@ -265,7 +265,7 @@ def servers_of(nodes: Collection[str], state: ClusterStatus) -> Collection[str]:
 
 def first_protect_days() -> int:
     """A volume that gets snapshots during a rolling upgrade must stay usable by the nodes of the older release."""
-    if behind := call(GetOtherReleases()):
+    if behind := [*call(GetOtherReleases())]:
         fixed = f"{some(behind)}: not upgraded, so the snapshots are protected for {protection.DEFAULT_DAYS} days"
         warn(f"{fixed}; later run `hactl volume snapshot protect VOLUME --adaptive`")
         return protection.DEFAULT_DAYS

@@ -14,7 +14,7 @@ STALE = 'clients that have the volume mounted get the error "Stale file handle",
 
 def first_generation() -> int:
     """Returns the generation of a new volume. It is 0 unless every node is known to read another one."""
-    if behind := call(GetOtherReleases()):
+    if behind := [*call(GetOtherReleases())]:
         why = f"{some(behind)}: not upgraded, or never heard"
         warn(f"{why}, so clients that have mounted an earlier volume at this address can write into this one")
     return 0 if behind else new_generation()

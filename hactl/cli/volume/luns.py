@@ -34,9 +34,6 @@ from hactl.storage_checks.relay import FACTS_S, MEASURE_DISK, trial
 from hactl.volume.offline.disks import wwid_or_name
 from hactl.volume.offline.rules import may_be_served
 
-GROW_S = 620.0
-"""hactld itself ends the attempt a little earlier."""
-
 
 @click.command("grow")
 @click.argument("name", type=VOLUME)
@@ -71,7 +68,7 @@ def volume_grow(
     able = backups(state, before, server)
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning, force=force)
     _measure_local_disks(before)
-    grown = decode(Grown, set_volume(server, Grow(volume=name, snapshot_percent=snapshot_percent), GROW_S))
+    grown = decode(Grown, set_volume(server, Grow(volume=name, snapshot_percent=snapshot_percent)))
     old, new = (f"{size / 2**30:.2f} GiB" for size in (grown.bytes_before, grown.bytes_after))
     same = f"volume {name} still has {new}: its LUNs did not grow, or the new space is reserved for snapshots"
     if grown.bytes_after == grown.bytes_before and snapshot_percent is None:
@@ -202,7 +199,7 @@ def _cancel_served(volume: VolumeStatus, ordered: set[str], *, yes: bool, planni
     if incomplete:
         confirm(f"Remove the incomplete leg {some(incomplete)} from volume {name}?", yes=yes)
     order_the_rest(name, volume.mirror)  # First, so that the change cannot begin again.
-    done = decode(Cancelled, set_volume(server, CancelChange(volume=name), GROW_S))
+    done = decode(Cancelled, set_volume(server, CancelChange(volume=name)))
     for wwid in done.abandoned:
         click.echo(f"  {wwid} cannot be reached, and still has its label", err=True)
     return {*done.cancelled, *ordered}.difference(follow(volume))

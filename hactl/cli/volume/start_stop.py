@@ -19,7 +19,7 @@ from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.status import GetStatus, VolumeState, VolumeStatus, Wanted
-from hactl.protocol.volumes import RECORD_STOP_S, RescanDisks, StopState, WriteStop
+from hactl.protocol.volumes import RescanDisks, StopState, WriteStop
 from hactl.volume.offline.disks import refuse_unfinished_adoption
 
 HUNG_S = 10.0
@@ -104,7 +104,7 @@ def _record_stop(name: str, stop: StopState, force: bool) -> None:
     failures = []
     for node in sorted(stop.nodes, key=lambda node: node in stop.holders):
         try:
-            call(WriteStop(volume=name, node=node, force=force), RECORD_STOP_S + READ_BACK_S)
+            call(WriteStop(volume=name, node=node, force=force))
             break
         except HaError as error:
             failures.append(f"{node}: {error}")

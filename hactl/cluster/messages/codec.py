@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
+from hactl.cluster.messages.release_0_5 import for_0_5, from_0_5
 from hactl.cluster.messages.reports import (
     Assign,
     Report,
@@ -46,7 +47,7 @@ Message = (
     | ChangeDetails
     | ChangeQuery
 )
-_REQUIRED = {"Report": {"base", "unfit", "volumes"}, "Assign": {"base", "volumes", "kept_out", "fenced"}}
+_REQUIRED = {"Report": {"base", "unfit", "volumes"}, "Assign": {"base", "volumes", "fenced"}}
 """Every release sends these fields, and their defaults would be a statement. Other fields with a default may be
 missing."""
 _OPTIONAL = frozenset(
@@ -67,9 +68,12 @@ _OPTIONAL = frozenset(
 _KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in get_args(Message)}
 
 
-def encode(message: Message) -> dict[str, Any]:
-    """The JSON object for a message; `decode` gives the same value back."""
-    return {"kind": type(message).__name__, **_plain(message)}
+def encode(message: Message, *, is_upgraded: bool = False) -> dict[str, Any]:
+    """The JSON object for a message, which `decode` reads. `is_upgraded` says that its receiver has this release."""
+    kind, body = type(message).__name__, _plain(message)
+    if not is_upgraded:
+        kind, body = for_0_5(kind, body)
+    return {"kind": kind, **body}
 
 
 def _plain(value: Any) -> Any:
@@ -89,6 +93,10 @@ def decode(body: object) -> Message:
         raise MessageError("a message must be an object")
     fields = dict(body)
     name = str(fields.pop("kind", None))
+    try:
+        name, fields = from_0_5(name, fields)
+    except (KeyError, TypeError, ValueError) as wrong:
+        raise MessageError(f"{name}: {wrong!r}") from wrong
     kind = _KINDS.get(name)
     if kind is None:
         raise MessageError(f"unknown kind of message {name!r}")

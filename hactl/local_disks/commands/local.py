@@ -25,7 +25,6 @@ from hactl.protocol.client import call
 from hactl.protocol.nodes import ShareDisk
 from hactl.protocol.status import ClusterStatus, GetStatus, NodeStanding, VolumeStatus
 
-CLAIM_S = 70.0
 APPEAR_S = 60.0
 USUAL_LOGIN_S = 15.0
 """The first logins normally fail, because the hosts do not admit each other at the same moment."""
@@ -132,7 +131,7 @@ def erasures(disks: Sequence[NodeDisk], found: Sequence[ClaimedDisk]) -> list[st
 
 def _claim(disk: NodeDisk, claim: ClaimDisk) -> ClaimedDisk:
     try:
-        return call(replace(claim, node=disk.node, device=disk.device), CLAIM_S)
+        return call(replace(claim, node=disk.node, device=disk.device))
     except RequestRefused as refused:
         raise RequestRefused(f"{disk.node}: {refused}{'. Nothing was changed' * claim.dry_run}") from refused
 

@@ -16,10 +16,7 @@ from hactl.cli.volume.stopped import find_stopped
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
 from hactl.protocol.status import GetStatus
-from hactl.protocol.volumes import ManageSnapshots, SnapshotReply, SnapshotRow
-
-WAIT_S = 610.0
-"""hactld itself ends the attempt a little earlier."""
+from hactl.snapshots.requests import ManageSnapshots, SnapshotReply, SnapshotRow
 
 
 def ask(
@@ -33,8 +30,7 @@ def ask(
         if server is None and verb in ("list", "measure", "remove"):
             where += f": run `hactl volume stop {volume}`, then repeat this"
         fail(f"volume {volume} is {where}. Nothing was changed", Exit.REFUSED)
-    request = ManageSnapshots(node=server, volume=volume, verb=verb, name=name, keep=keep, tag=tag, spare=spare)
-    return call(request, WAIT_S)
+    return call(ManageSnapshots(node=server, volume=volume, verb=verb, name=name, keep=keep, tag=tag, spare=spare))
 
 
 def listing(volume: str, config: Path, *, measure: bool = False) -> tuple[SnapshotRow, ...]:

@@ -20,9 +20,9 @@ from hactl.cli.volume.change import is_stopped, look
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.stopped import find_stopped
 from hactl.errors import HaError
-from hactl.protocol.volumes import SnapshotRow
 from hactl.snapshots.commands import layer, protection
 from hactl.snapshots.commands.calls import agree_to, ask, asks, listing, removal
+from hactl.snapshots.requests import SnapshotRow
 
 CLASSIC_MAX = 16
 KEEP = 3

@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from fs.health.faults import ServiceCheck, ServiceFault
-from hactl.background import OnDemand, in_pool
+from hactl.background import Job, JobOwner, in_pool
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
@@ -36,10 +36,12 @@ class HealthMonitor:
     _has_seen_activity: bool = True
     _was_quick: bool = True
     """No probe of the last check stayed unanswered, so the next one is unlikely to delay those of other volumes."""
-    _job: OnDemand = field(init=False)
+    _owner: JobOwner = field(init=False)
+    _job: Job = field(init=False)
 
     def __post_init__(self) -> None:
-        self._job = OnDemand(self.runtime.background, self._check_once)
+        self._owner = JobOwner(self.runtime.background)
+        self._job = Job(self._owner, f"checking the health of volume {self.runtime.name}", self._check, self._sooner_s)
 
     def visit(self) -> None:
         """Must be called in each sweep. A healthy backup node needs only the rounds of its link test."""
@@ -52,11 +54,9 @@ class HealthMonitor:
         seen, self._has_seen_activity = self._has_seen_activity, False
         return seen
 
-    async def _check_once(self) -> None:
-        with self.runtime.background.attempt(f"checking the health of volume {self.runtime.name}"):
-            await self._check()
-        if self.health.next_check_ms < CHECK_EVERY_MS:
-            asyncio.get_running_loop().call_later(self.health.next_check_ms / 1000, self.wake)
+    def _sooner_s(self) -> float | None:
+        """Returns the time until the next check, unless the next sweep is early enough."""
+        return self.health.next_check_ms / 1000 if self.health.next_check_ms < CHECK_EVERY_MS else None
 
     def _can_wait(self) -> bool:
         """Before a volume starts here, only the network is checked. A change of an interface still wakes the check,
@@ -69,7 +69,7 @@ class HealthMonitor:
         self._job.wake()
 
     def close(self) -> None:
-        self._job.close()
+        self._owner.close()
 
     def follow_phase(self) -> None:
         """Must be called when the phase changes. It starts no check while clients reclaim, which would delay them."""

@@ -16,13 +16,14 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from fs.nfs.clients import ClientRow, ClientState
 from hactl.cluster import _fence_agent
-from hactl.cluster.messages import ClientsRequest
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.handling import handler
+from hactl.protocol.volumes import EvictClient, GetClients
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import SERVED, VolumePhase
 from nodewatch.config.cluster import ClusterConfig
@@ -39,23 +40,24 @@ _WITH_CLIENTS = SERVED | {VolumePhase.WAITING, VolumePhase.VERIFYING, VolumePhas
 _SUSPECT = (ClientState.AWAITED, ClientState.EXPIRED)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClientList:
-    clients: list[ClientRow]
-
-
 @dataclass(slots=True, kw_only=True)
 class Clients:
     volumes: Mapping[str, LocalVolume]
+    served: Callable[[str], LocalVolume]
+    """Raises RequestRefused unless this node serves the volume."""
     _ask_again_s: dict[tuple[str, bool], float] = field(default_factory=dict)
     """By address, and whether it was a suspect."""
     _wrong: set[str] = field(default_factory=set)
     """Clients whose agent reads another host."""
 
-    async def carry_out(self, volume: LocalVolume, request: ClientsRequest) -> ClientList:
-        if request.evict and not await self._evict(volume, request.evict, request.silent_s, "evicted by command"):
+    @handler
+    async def carry_out(self, request: GetClients | EvictClient) -> dict[str, list[ClientRow]]:
+        volume = self.served(request.volume)
+        if isinstance(request, EvictClient) and not await self._evict(
+            volume, request.client, request.silent_s, "evicted by command"
+        ):
             raise RequestRefused("that client has just sent a request, so it is alive. Nothing was changed")
-        return ClientList(clients=await self._list(volume))
+        return {"clients": await self._list(volume)}
 
     async def _list(self, volume: LocalVolume) -> list[ClientRow]:
         return await volume.runtime.executor.on_service(lambda service: service.nfs.clients.rows())

@@ -16,7 +16,7 @@ from contextlib import suppress
 from fencing.errors import LostRace
 from fencing.mirror import members
 from fs.mount._file_system import DeviceWatch
-from hactl.background import OnDemand, in_pool
+from hactl.background import Job, JobOwner, in_pool
 from hactl.volume.local import NodeContext
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.mirror.disk import MirroredDisk
@@ -34,9 +34,9 @@ def guard_interval_s(heartbeat_ms: int) -> float:
 class MirrorUpkeep:
     """All methods run on the event loop."""
 
-    def __init__(self, disk: MirroredDisk, executor: Executor, node: NodeContext) -> None:
+    def __init__(self, disk: MirroredDisk, executor: Executor, node: NodeContext, owner: JobOwner) -> None:
         self._disk, self._executor, self._node = disk, executor, node
-        self._guard, self._repair = OnDemand(node.background, self._guard_once), OnDemand(node.background, self._resync)
+        self._guard, self._repair = Job(owner, None, self._guard_once), Job(owner, None, self._resync)
         self._watch: DeviceWatch | None = None
         self._watched: object = None
         self._is_sampling = self._sample_has_begun = False
@@ -139,7 +139,7 @@ class MirrorUpkeep:
         # A copy waits for this job after each window.
         await self._repeat_unless_calm(self._repair, keeper, GUARDS_PER_WINDOW if disk.copy else GUARDS_PER_REPAIR)
 
-    async def _repeat_unless_calm(self, job: OnDemand, keeper: MirrorKeeper | None, intervals: int) -> None:
+    async def _repeat_unless_calm(self, job: Job, keeper: MirrorKeeper | None, intervals: int) -> None:
         """The pause also limits the rate at which events can start the job."""
         polled = self._node.polled_mirrors
         if keeper:
@@ -158,7 +158,5 @@ class MirrorUpkeep:
             watch.close()
 
     def close(self) -> None:
-        self._guard.close()
-        self._repair.close()
         self._node.polled_mirrors.discard(self)
         self._unwatch()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from fs._service import VolumeService
-from fs.mount._file_system import MAKE_WITHIN_S, ThinSnapshots
+from fs.mount._file_system import MAKE_WITHIN_S
 from hactl.volume.local import LocalVolume
 
 T = TypeVar("T")
@@ -18,8 +18,3 @@ async def step(volume: LocalVolume, call: Callable[[VolumeService], T]) -> T:
     if not volume.served:
         raise volume.node.not_served(volume.label.volume)
     return await executor.on_long(lambda service: executor.within(MAKE_WITHIN_S, lambda: call(service)))
-
-
-async def thin_snapshots(volume: LocalVolume) -> ThinSnapshots | None:
-    own = await step(volume, lambda service: service.file_system.snapshots)
-    return own if isinstance(own, ThinSnapshots) and own.has_pool else None

@@ -16,13 +16,14 @@ from functools import partial
 from itertools import count
 
 from fencing.mirror import members
-from hactl.background import OnDemand
+from hactl.background import Job
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.state_machine import CheckMoved, VolumePhase
 from hactl.volume.state_machine.verdict import CHECK_EVERY_MS
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.mirror.keeper import PULSE_S
 from hactl.volume.upkeep import primary
+from hactl.volume.upkeep.chores import has_chores
 from hactl.volume.upkeep.mirror import MirrorUpkeep
 from hactl.volume.upkeep.readiness import CHECK_EVERY_S, RESTING_CHECK_EVERY_S, Readiness
 
@@ -83,9 +84,11 @@ class SweptVolume:
         self._turn = turn
         disk = volume.storage.disk
         self._mirror = (
-            MirrorUpkeep(disk, volume.runtime.executor, volume.node) if isinstance(disk, MirroredDisk) else None
+            MirrorUpkeep(disk, volume.runtime.executor, volume.node, volume.jobs)
+            if isinstance(disk, MirroredDisk)
+            else None
         )
-        self._jobs = {job: OnDemand(volume.node.background, partial(self._attempt, job)) for job in VOLUME_JOBS}
+        self._jobs = {job: Job(volume.jobs, None, partial(self._attempt, job)) for job in VOLUME_JOBS}
         self._label, self._disturbed_s = volume.label, volume.node.clock.monotonic_s()
         self._unsettled = 0
         volume.monitor.wake()
@@ -138,7 +141,7 @@ class SweptVolume:
         is_settled = not self._mirror or (self._mirror.is_settled and machine.task is None)
         self._unsettled = 0 if is_settled else self._unsettled + 1
         is_same = before is self._label or members.is_pulse(before, self._label)
-        has_work = machine.phase is not VolumePhase.SERVING or volume.chores or volume.failed_chores
+        has_work = machine.phase is not VolumePhase.SERVING or has_chores(volume)
         if volume.monitor.take_activity() or self._unsettled >= UNSETTLED_SWEEPS or not is_same or has_work:
             self._disturb()
         elif volume.node.clock.monotonic_s() - self._disturbed_s >= IDLE_AFTER_S:

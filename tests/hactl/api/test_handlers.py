@@ -20,7 +20,8 @@ from hactl.api import handlers
 from hactl.api.exporter import NodeCollector
 from hactl.api.server import Api
 from hactl.cluster.history.replica import HistoryReplica
-from hactl.cluster.messages import ClientCounts, LeaderRequest, PreflightRequest, RecordStop, SnapshotRequest
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.messages import NodeRequest
 from hactl.cluster.requests import Messenger
 from hactl.daemon.parts import DaemonParts
 from hactl.errors import HaError, NoAnswer, RequestRefused
@@ -31,19 +32,10 @@ from hactl.protocol.metrics import GetMetrics
 from hactl.protocol.nodes import AddNode, ForceWitness, GetNodes, RunTrial
 from hactl.protocol.placement import MoveVolume, StopVolume
 from hactl.protocol.status import GetStatus, WatchStatus
-from hactl.protocol.volumes import (
-    EvictClient,
-    GetClients,
-    GetKeys,
-    ManageSnapshots,
-    ProbeAddress,
-    RescanDisks,
-    SetVolume,
-    WriteStop,
-)
+from hactl.protocol.volumes import EvictClient, GetClients, GetKeys, ProbeAddress, RescanDisks, SetVolume, WriteStop
+from hactl.snapshots.requests import ManageSnapshots
 from hactl.volume.local import LocalVolume
-from tests.hactl.api.examples import VIEW, typed_status, unstarted_hactld
-from tests.hactl.cluster.examples import SERVED, node, volume
+from tests.hactl.api.examples import VIEW, unstarted_hactld
 
 
 @pytest.fixture
@@ -55,7 +47,7 @@ def answer(hactld: DaemonParts, request: DaemonRequest[Any], other_node: Any = N
     """As hactld answers after the request's way through the socket. `other_node` replaces `Messenger.request`."""
     kind = type(request)
     with patch.object(Messenger, "request", staticmethod(other_node)):
-        return asyncio.run(hactld.handlers.verbs()[kind](kind.from_args(request.to_args())))
+        return asyncio.run(hactld.router.answer(kind.from_args(request.to_args())))
 
 
 def keys_of_volume(hactld: DaemonParts, read: Callable[[], object], handle: object = None) -> Any:
@@ -115,8 +107,8 @@ ARGS = {"node": "n2", "session": "s", "act": "state", "wwid": "naa.1", "args": P
 
 def test_an_action_of_a_preflight_is_passed_on(hactld: DaemonParts) -> None:
     reply, node, action, timeout_s = passed_on(hactld, RunTrial.from_args(ARGS))
-    assert (reply, node, action.act, action.wwid, timeout_s) == ({}, "n2", "state", "naa.1", 7.0)
-    assert action.args == {"path": "/dev/sda"} and action.ident != passed_on(hactld, RunTrial.from_args(ARGS))[2].ident
+    assert (reply, node, action.verb, action.args, timeout_s) == ({}, "n2", "trial", ARGS, 7.0)
+    assert action.ident != passed_on(hactld, RunTrial.from_args(ARGS))[2].ident
 
 
 @pytest.mark.parametrize("wrong", [{"node": "n9"}, {"args": "{"}, {"timeout_s": "soon"}, {"args": "[1]"}])
@@ -129,42 +121,42 @@ def test_a_request_about_snapshots_goes_to_the_primary_and_its_result_comes_back
     request = ManageSnapshots(node="n2", volume="v1", verb="remove", name="s1", keep=0)
     reply, node, message, _ = passed_on(hactld, request, {"left": 2})
     assert (encode(reply), node) == ({"left": 2}, "n2")
-    assert message == SnapshotRequest(ident=message.ident, volume="v1", verb="remove", name="s1")
+    assert ManageSnapshots.from_args(message.args) == request
 
 
 @pytest.mark.parametrize("force", [False, True])
 def test_a_stop_is_recorded_by_the_named_node(hactld: DaemonParts, force: bool) -> None:
     _, node, message, _ = passed_on(hactld, WriteStop(volume="v1", node="n2", force=force))
-    assert (node, message) == ("n2", RecordStop(ident=message.ident, volume="v1", force=force))
+    assert (node, WriteStop.from_args(message.args).force) == ("n2", force)
 
 
-def test_an_eviction_goes_to_the_primary_of_a_volume_with_counted_clients(hactld: DaemonParts) -> None:
+def test_an_eviction_goes_to_the_primary(hactld: DaemonParts) -> None:
     request = EvictClient(volume="v1", client="c1", silent_s=2.5)
-    row = {"id": "c2", "name": "c2", "state": "idle"} | dict.fromkeys(("address", "nfs", "opens", "locks", "silent_s"))
-    (served,) = typed_status(**SERVED | {"n1": node(volume("serving", nfs=ClientCounts()))}).volumes
-    with patch.object(Messenger, "request", AsyncMock(return_value={"clients": [row]})) as other_node:
-        assert encode(asyncio.run(hactld.router.ask_for_clients(request, served))) == [{"volume": "v1", **row}]
-    primary, message, _ = other_node.call_args.args
-    assert (primary, message.evict, message.silent_s) == ("n1", "c1", 2.5)
-    with pytest.raises(RequestRefused, match="n1 is about to serve it"):
-        asyncio.run(hactld.router.ask_for_clients(request, replace(served, nfs=None)))
-    with pytest.raises(RequestRefused, match="no node serves it now"):
+    with pytest.raises(RequestRefused, match="volume v1 is not served now"):
         answer(hactld, GetClients(volume="v1"))
+    with patch.object(ClusterFacts, "holder", lambda facts, name: {"v1": "n2"}[name]):
+        reply, primary, message, _ = passed_on(hactld, request, {"clients": []})
+    assert (reply.clients, primary, EvictClient.from_args(message.args)) == ((), "n2", request)
 
 
-def test_the_leader_refuses_a_verb_of_a_newer_release_and_a_follower_refuses_all(hactld: DaemonParts) -> None:
-    with pytest.raises(RequestRefused, match="the leader has no command 'explode'"):
-        asyncio.run(hactld.router.carry_out(LeaderRequest(ident="1", verb="explode", args={})))
+@pytest.mark.parametrize("verb", ["explode", "drain"])
+def test_another_node_cannot_send_an_unknown_request_or_a_local_one(hactld: DaemonParts, verb: str) -> None:
+    with pytest.raises(RequestRefused, match=f"n1 has no command '{verb}'"):
+        asyncio.run(hactld.router.carry_out(NodeRequest(ident="1", verb=verb, args={})))
+
+
+@pytest.mark.parametrize("verb", ["explain", "key-rotate"])
+def test_a_follower_refuses_the_requests_for_the_leader(hactld: DaemonParts, verb: str) -> None:
     hactld.node.nodewatch.view = replace(VIEW, leader="n2")
     with pytest.raises(RequestRefused, match="n1 is no longer the leader"):
-        asyncio.run(hactld.router.carry_out(LeaderRequest(ident="2", verb="explain", args={})))
+        asyncio.run(hactld.router.carry_out(NodeRequest(ident="2", verb=verb, args={})))
 
 
 def test_exactly_the_verbs_that_change_something_need_root(hactld: DaemonParts) -> None:
-    kinds = (*hactld.handlers.verbs(), *hactld.handlers.streams())
+    kinds = (*hactld.router.kinds.values(), *hactld.handlers.streams())
     assert {kind.VERB for kind in kinds if not issubclass(kind, RootRequest)} == {
         *("status", "nodes", "metrics", "history", "explain", "keys", "stop-state", "probe-address", "clients"),
-        *("watch", "events", "disks", "change", "reboot", "notifications"),
+        *("watch", "events", "disks", "change", "reboot", "notifications", "other-releases", "probe-from-node"),
     }
 
 
@@ -193,14 +185,10 @@ def test_commands_are_in_the_history_but_for_those_that_were_refused(hactld: Dae
     ]
 
 
-def test_a_node_of_the_older_release_still_reports_its_networks(hactld: DaemonParts) -> None:
-    """It drops the probe. A node that is unreachable is not waited for."""
-
+def test_a_probe_does_not_wait_for_an_unreachable_node(hactld: DaemonParts) -> None:
     async def other_node(node: str, message: object, timeout_s: float) -> dict[str, Any]:
         assert node == "n1"
-        if not isinstance(message, PreflightRequest):
-            raise NoAnswer("dropped")
-        return {"networks": ["192.0.2.11/24"]}
+        return {"addresses": ["192.0.2.11/24"]}
 
     found = answer(hactld, ProbeAddress(address="192.0.2.50/24"), other_node)
     assert found["n1"].addresses == ("192.0.2.11/24",) and found["n2"].answered is False
@@ -225,7 +213,8 @@ def test_commands_and_the_exporter_are_answered_through_the_socket(
             call(ForceWitness())
 
     async def serve() -> None:
-        async with await Api(hactld.handlers.verbs(), hactld.handlers.streams()).listen(tmp_path / "s"):
+        verbs = dict.fromkeys(hactld.router.kinds.values(), hactld.router.answer)
+        async with await Api(verbs, hactld.handlers.streams()).listen(tmp_path / "s"):
             await asyncio.to_thread(commands)
 
     with patch.object(type(hactld.node.nodewatch), "send"):

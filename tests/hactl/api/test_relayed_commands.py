@@ -1,17 +1,18 @@
 """hactld runs `volume add` and `volume remove` for another node."""
 
 import asyncio
+import shlex
 from pathlib import Path
 
 import pytest
 
 from hactl.api.drivers.commands import RelayedCommands
-from hactl.cluster.messages import CommandQuery
 from hactl.errors import RequestRefused
+from hactl.protocol.volumes import RelayCommand
 
 
 def query(*words, job=0, offset=0):
-    return CommandQuery(ident="", by="ada", words=words, job=job, offset=offset)
+    return RelayCommand(by="ada", words=shlex.join(words), job=job, offset=offset)
 
 
 def test_a_repeated_command_follows_the_running_one_and_its_words_stay_words(tmp_path):

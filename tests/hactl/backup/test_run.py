@@ -19,7 +19,7 @@ from hactl.backup.requests import BackupRun
 from hactl.backup.settings import BackupSettings
 from hactl.config.secrets import WITHHELD
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.volumes import SnapshotReply, SnapshotRow
+from hactl.snapshots.requests import SnapshotReply, SnapshotRow
 
 OLD, NEW = "20200101T000000Z", "20200102T000000Z"
 JOB = """

@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from hactl.api.handlers import command_text
 from hactl.backup import commands as backup
 from hactl.backup.settings import BackupSettings
 from tests.hactl.cli.examples import run
@@ -38,7 +37,7 @@ def test_the_file_of_release_0_4_0_moves_into_the_cluster_with_its_password(sent
         "FORGET": "--keep-daily 14 --keep-monthly 12",
     }
     assert BackupSettings.decode(sent[0].private) == BackupSettings(variables=variables, at_s=7500, every_s=21_600)
-    assert "s3cret" not in result.output + repr(sent) and command_text(sent[0]) == "set-backup v1 kind=restic"
+    assert "s3cret" not in result.output + repr(sent) and sent[0].history_text() == "set-backup v1 kind=restic"
 
 
 @pytest.mark.parametrize(

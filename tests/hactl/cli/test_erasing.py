@@ -14,7 +14,6 @@ from hactl.api.routing import Router
 from hactl.cli import witness
 from hactl.cli.disks import orders, overwrite
 from hactl.cli.volume import create, luns
-from hactl.cluster.messages import DiskClaim
 from hactl.config.directives import DISK_SUBJECT, Directive
 from hactl.config.local_disks import WWID_PREFIX
 from hactl.config.settings import load
@@ -22,7 +21,6 @@ from hactl.local_disks import _backing
 from hactl.local_disks.commands import local, replacement
 from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.protocol.changes import LunLayout
-from hactl.protocol.codec import convert
 from hactl.protocol.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
 from hactl.volume.offline import disks
 from hactl.volume.storage.erasure import _overlap
@@ -112,7 +110,7 @@ def replace_leg(host, monkeypatch):
 
     def call(request, timeout_s=0):
         if isinstance(request, ClaimDisk):
-            claim = convert(DiskClaim, request, ident="", device=str(host.root / os.path.basename(request.device)))
+            claim = replace(request, device=str(host.root / os.path.basename(request.device)))
             wwid, erased = backing.claim(claim, router._needed_disks(claim))
             return ClaimedDisk(wwid=wwid, address="", erased=None if host.older else erased)
         replies = {GetDisks: [], GetChange: ChangeProgress(), CheckLuns: CheckedLuns(layout=LunLayout(wwids=(A, B, W)))}

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from hactl.api.handlers import command_text
 from hactl.cli import maintenance
 from hactl.cli.hosts.reconfigure import ConfigChanged
 from hactl.cli.main import main
@@ -268,4 +267,4 @@ def test_a_replacement_chooses_the_number_and_brings_the_fence_agent(daemon, con
     assert "n4 (number 2)" in run(*words, "agent=fence_virsh").output
     sent = AddNode.from_args(requests[0].to_args())
     assert (sent.number, sent.settings) == (2, {"fencing.agent.n4.agent": '"fence_virsh"'})
-    assert "fence_virsh" not in command_text(sent)
+    assert "fence_virsh" not in sent.history_text()

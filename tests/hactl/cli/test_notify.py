@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from hactl.api.handlers import command_text
 from hactl.notify import commands as notify
 from hactl.notify.settings import NotifySettings
 from tests.hactl.cli.examples import run
@@ -33,8 +32,8 @@ def test_the_settings_reach_hactld_and_no_output_shows_a_secret(sent):
         "mail: a@example.org, b@example.org through 2001:db8::1 port 465 (TLS: implicit, user me)",
         "webhook: https://chat.example.org/...",
     ]
-    assert "s3cret" not in repr((sent, settings)) and command_text(sent[0]) == "set-notifications"
-    assert run("notify", "off").exit_code == 0 and command_text(sent[1]) == "remove-notifications"
+    assert "s3cret" not in repr((sent, settings)) and sent[0].history_text() == "set-notifications"
+    assert run("notify", "off").exit_code == 0 and sent[1].history_text() == "remove-notifications"
 
 
 @pytest.mark.parametrize(

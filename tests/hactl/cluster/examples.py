@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from hactl.api.routing import FOR_LEADER
+from hactl.api.leading import LeaderCommands
 from hactl.cluster import placement
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import OrderNumber, Report, VolumeReport
@@ -12,9 +12,11 @@ from hactl.cluster.placement import PlacementPlan
 from hactl.cluster.placement.commands import placement_order, standing_order
 from hactl.config.directives import Directive
 from hactl.config.orders import orders_in_force
+from hactl.protocol.handling import handlers_of
 from hactl.protocol.nodes import DirectiveRequest
 from nodewatch.ipc.view import LinkView, NodeView
 
+FOR_LEADER = {kind.VERB: kind for kind in handlers_of(LeaderCommands(None))}
 FOLLOWS_ALL = OrderNumber(term=99, number=0)
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from hactl.api.routing import FOR_LEADER
 from hactl.background import Background
 from hactl.cluster.leader import Leader
 from hactl.cluster.messages import Assign
@@ -17,7 +16,7 @@ from hactl.errors import RequestRefused
 from hactl.file_thread import FileThread
 from hactl.protocol.codec import encode
 from nodewatch.config.options import Fencing
-from tests.hactl.cluster.examples import SERVED, facts, gone, node, ordered
+from tests.hactl.cluster.examples import FOR_LEADER, SERVED, facts, gone, node, ordered
 
 
 class Rig:

@@ -17,16 +17,13 @@ from hactl.cluster.messages import (
     ChangeProposal,
     ChangeQuery,
     HistoryQuery,
-    LeaderRequest,
     Message,
     NodeReply,
+    NodeRequest,
     OrderNumber,
-    PreflightRequest,
     Report,
     Rescan,
-    SnapshotRequest,
     TakeoverFinished,
-    VolumeChange,
     VolumeReport,
 )
 
@@ -45,19 +42,10 @@ SEEN = VolumeReport(
     nodes=("n1", "n2"),
     key=5,
 )
-OLDER_CHANGE = {
-    **dict.fromkeys(("clients", "nodes", "address", "wanted", "name")),
-    "ident": "i",
-    "volume": "v1",
-    "grace_s": 10,
-    "grow": False,
-    "force": False,
-}
-"""As the release before this one sends it."""
 EACH: list[Message] = [
     Report(boot="b", term=3, standby=False, volumes={"v1": SEEN}),
     Assign(term=3, volumes={"v1": ASSIGNMENT}, kept_out=("n9",), fenced={"n9": {"power": "confirmed"}}),
-    LeaderRequest(ident="i", verb="move", args={"volume": "v1"}),
+    NodeRequest(ident="i", verb="move", args={"volume": "v1"}),
     NodeReply(ident="i", error="", result={"target": "n2"}),
     Rescan(),
     TakeoverFinished(takeover={"volume": "v1"}),
@@ -65,9 +53,6 @@ EACH: list[Message] = [
     ChangeProposal(term=3, change={"version": 2}, digest="d", secret="s"),
     ChangeDetails(change={"version": 2}, digest="d", secret="", chosen=True),
     ChangeQuery(digest="d"),
-    VolumeChange(ident="i", volume="v1", clients=("10.0.0.0/8,ro",), grace_s=10),
-    SnapshotRequest(ident="i", volume="v1", verb="create", keep=3),
-    PreflightRequest(ident="i", session="s", act="state", wwid="naa.1", args={"path": "/dev/sda"}),
 ]
 
 
@@ -77,7 +62,7 @@ def test_a_message_survives_the_wire(message: Message) -> None:
 
 
 FIRST_REPORT = {"boot", "term", "standby", "base", "unfit", "volumes"}
-NEWER_THAN_SOME = messages.Report.__dataclass_fields__.keys() - FIRST_REPORT | {"stores_orders", "code"}
+NEWER_THAN_SOME = messages.Report.__dataclass_fields__.keys() - FIRST_REPORT | {"stores_orders", "kept_out", "code"}
 """Members that an older release does not send."""
 
 
@@ -98,7 +83,6 @@ def test_nodes_of_two_releases_understand_each_other() -> None:
     newer = {**body, "mood": 1, "volumes": {"v1": {**body["volumes"]["v1"], "mood": {"x": 2}}}}
     assert messages.decode(newer) == EACH[0]
     assert messages.decode({name: value for name, value in body.items() if name not in NEWER_THAN_SOME}) == EACH[0]
-    assert messages.decode({"kind": "VolumeChange", **OLDER_CHANGE}) == VolumeChange(ident="i", volume="v1", grace_s=10)
     with pytest.raises(messages.MessageError, match="Report: boot: is missing"):
         messages.decode({name: value for name, value in body.items() if name != "boot"})
 

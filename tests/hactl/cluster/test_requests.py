@@ -12,7 +12,7 @@ import pytest
 
 from hactl.background import Background
 from hactl.cluster import requests
-from hactl.cluster.messages import LeaderRequest, Message, NodeRequest, Rescan
+from hactl.cluster.messages import Message, NodeRequest, Rescan
 from hactl.cluster.requests import Messenger
 from hactl.errors import HaError, NoAnswer, RefusalCode, RequestRefused
 from nodewatch.ipc._client import NodeWatchUnreachable
@@ -54,7 +54,7 @@ class Net:
         return {"target": "n3"}
 
     async def request(self, node: str, ident: str = "i", timeout_s: float = 20) -> dict[str, Any]:
-        return await self.nodes["n1"].request(node, LeaderRequest(ident=ident, verb="move", args={}), timeout_s)
+        return await self.nodes["n1"].request(node, NodeRequest(ident=ident, verb="move", args={}), timeout_s)
 
 
 def play(scene: Callable[[], Awaitable[None]]) -> None:
@@ -123,4 +123,4 @@ def test_nobody_waits_long_for_a_node_that_is_lost(monkeypatch: pytest.MonkeyPat
     asking = Net(lost=10**6).nodes["n1"]
     asking.nodewatch.view = SimpleNamespace(nodes={"n2": SimpleNamespace(state="overdue")})
     with pytest.raises(NoAnswer, match="n2 became unreachable"):
-        asyncio.run(asking.request("n2", LeaderRequest(ident="a", verb="move", args={}), 5))
+        asyncio.run(asking.request("n2", NodeRequest(ident="a", verb="move", args={}), 5))

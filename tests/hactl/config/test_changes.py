@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from hactl.api.routing import FOR_LEADER
 from hactl.cluster import messages
 from hactl.cluster.config_changes import progress as changes
 from hactl.cluster.config_changes.agreement import Changes
@@ -23,7 +22,7 @@ from nodewatch.config import keyring
 from nodewatch.consensus.membership import change_from
 from nodewatch.core.state import State
 from nodewatch.ipc.view import View
-from tests.hactl.cluster.examples import facts, node, volume
+from tests.hactl.cluster.examples import FOR_LEADER, facts, node, volume
 from tests.hactl.config.examples import TEXT, UUID, again
 from tests.nodewatch.cluster_sim import KEY
 from tests.nodewatch.consensus.change_sim import ChangingNode, ChangingSimulation

@@ -6,13 +6,11 @@ import pytest
 
 from fencing.devices._disk import LABEL_OFFSETS, MIB
 from fencing.label import Disk, encode
-from hactl.cluster.messages import DiskClaim
 from hactl.config.local_disks import is_well_formed
 from hactl.errors import HaError, RequestRefused
 from hactl.local_disks import _backing
 from hactl.local_disks._backing import Backing
 from hactl.local_disks.requests import ClaimDisk
-from hactl.protocol.codec import convert
 from hactl.volume.storage.erasure.rules import NeededDisks
 from hactl.volume.storage.sets import gather
 from tests.fencing.conftest import label_for as example_label
@@ -33,7 +31,7 @@ def claim(host, device="", volume="v1", *, boot="first", avoid=(), overwrite=Fal
     backing = Backing(directory=host / "disks", boot=boot)
     path = device and str(host / "dev" / device)
     request = ClaimDisk(node="", volume=volume, device=path, avoid=avoid, overwrite=overwrite, dry_run=dry_run)
-    return backing.claim(convert(DiskClaim, request, ident=""), NeededDisks(cluster_uuid=""))[0]
+    return backing.claim(request, NeededDisks(cluster_uuid=""))[0]
 
 
 def locate(host, wwid, boot):

@@ -10,7 +10,8 @@ from hactl.protocol.history import GetEvents
 from hactl.protocol.nodes import AddNode, RemoveNode, RotateKey, RunTrial, StartWithout
 from hactl.protocol.placement import Explain, MoveVolume, PredictedMove
 from hactl.protocol.status import GetStatus
-from hactl.protocol.volumes import EvictClient, ManageSnapshots, RescanDisks, WriteStop
+from hactl.protocol.volumes import EvictClient, RescanDisks, WriteStop
+from hactl.snapshots.requests import ManageSnapshots
 from tests.hactl.api.examples import status
 from tests.hactl.cluster.examples import SERVED
 

@@ -37,7 +37,7 @@ ON_THE_SOCKET = [
 @pytest.mark.parametrize(("change", "text"), ON_THE_SOCKET)
 def test_a_change_is_written_in_the_flat_format_and_read_back(change: ChangeRequest, text: str) -> None:
     assert to_json(change) == f'{{"volume": "v1", {text}}}'
-    assert structure(VolumeChange, {"ident": "i", **json.loads(to_json(change))}).request() == change
+    assert structure(VolumeChange, json.loads(to_json(change))).request() == change
 
 
 def test_the_empty_reply_of_an_older_release_is_not_taken_for_a_cancellation() -> None:

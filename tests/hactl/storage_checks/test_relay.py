@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from hactl.cluster.messages import PreflightRequest
 from hactl.errors import HaError, RequestRefused
+from hactl.protocol.nodes import RunTrial
 from hactl.storage_checks import relay
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.storage_checks.results import PreflightResults
@@ -48,7 +48,7 @@ class Rig:
         )
 
     async def do(self, act: str, session: str = "s1", **args: str) -> dict[str, Any]:
-        request = PreflightRequest(ident=act, session=session, act=act, wwid="naa.1", args=args)
+        request = RunTrial(session=session, act=act, wwid="naa.1", args=args)
         return await self.relay.carry_out(request)
 
 

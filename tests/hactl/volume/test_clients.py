@@ -12,8 +12,8 @@ import pytest
 from fs.nfs.clients import ClientRow
 from hactl.background import Background
 from hactl.cluster import _fence_agent
-from hactl.cluster.messages import ClientsRequest
 from hactl.errors import RequestRefused
+from hactl.protocol.volumes import EvictClient
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep import clients
 from hactl.volume.upkeep.clients import Clients
@@ -107,7 +107,7 @@ def test_the_same_agent_is_not_run_again_at_once(monkeypatch: pytest.MonkeyPatch
 
 def test_what_an_administrator_calls_dead_and_is_heard_meanwhile_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     served = Served(monkeypatch, row(ON, "idle"), alive=ON)
-    wanted = ClientsRequest(ident="1", volume="v1", evict=f"Linux NFSv4.2 {ON}", silent_s=5)
+    wanted = EvictClient(volume="v1", client=f"Linux NFSv4.2 {ON}", silent_s=5)
     with pytest.raises(RequestRefused, match="it is alive"):
         asyncio.run(served.clients.carry_out(served.volume, wanted))
     assert not served.evicted

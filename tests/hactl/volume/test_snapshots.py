@@ -13,12 +13,12 @@ import pytest
 from fencing.label import ADAPTIVE, UNPROTECTED
 from fs.errors import NotPossible
 from fs.mount.snapshots import Group, Snapshot
-from hactl.cluster.messages import SnapshotRequest
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings, VolumeChange, to_json
 from hactl.protocol.codec import encode
+from hactl.snapshots import actions
+from hactl.snapshots.requests import ManageSnapshots
 from hactl.snapshots.upkeep import protect_by_default
-from hactl.volume import admin
 from hactl.volume.timeline import HostClock
 from nodewatch.decode import structure
 from tests.fencing.conftest import label_for
@@ -61,7 +61,7 @@ class Node:
         clock = HostClock(monotonic_s=lambda: 0.0, unix_ms=lambda: 1_797_984_000_000.0, pause_s=lambda seconds: None)
         executor = SimpleNamespace(on_service=on_service, on_snapshots=on_snapshots, on_disk=on_disk)
         self.volume: Any = SimpleNamespace(
-            node=SimpleNamespace(clock=clock, all_read_labels=lambda _: True, not_served=self.not_served),
+            node=SimpleNamespace(clock=clock, other_releases=dict, not_served=self.not_served),
             label=label_for("naa.1"),
             served=True,
             runtime=SimpleNamespace(executor=executor),
@@ -84,8 +84,8 @@ class Node:
 
     def do(self, verb: str, **more: Any) -> Any:
         """Returns the result as it is sent."""
-        request = SnapshotRequest(ident="1", volume="v1", verb=verb, **more)
-        return encode(asyncio.run(admin.snapshot(self.volume, request)))
+        request = ManageSnapshots(volume="v1", verb=verb, **more)
+        return encode(asyncio.run(actions.snapshot(self.volume, request)))
 
 
 def test_one_is_called_after_the_time_when_it_is_made() -> None:
@@ -136,6 +136,6 @@ def test_only_a_volume_without_a_setting_gets_the_default_once_all_nodes_read_it
 
 def test_the_order_for_adaptive_protection_has_no_number_that_another_node_would_reject():
     sent = to_json(ChangeSettings(volume="v1", adaptive_protection=True))
-    assert structure(VolumeChange, {"ident": "1", **json.loads(sent)}).request().settings() == {
+    assert structure(VolumeChange, json.loads(sent)).request().settings() == {
         "protect_days": ADAPTIVE
     }
