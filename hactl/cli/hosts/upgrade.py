@@ -17,7 +17,7 @@ from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import FROM_WHEEL, Remote, wait
-from hactl.errors import HaError
+from hactl.errors import CommandFailed, HaError
 from hactl.protocol.client import call
 from hactl.protocol.rolling import obstacle, order
 from hactl.protocol.status import ClusterStatus, GetStatus
@@ -72,6 +72,8 @@ def upgrade(package: Path | None, check: bool) -> None:
             installed = True
             click.echo(f"  {name} has hactl {version} now")
         wait(here, partial(obstacle, name=""))
+    except CommandFailed:
+        raise
     except HaError as wrong:
         fail(f"{wrong}. Repeat the command to resume; it skips the upgraded nodes", Exit.UNKNOWN)
     drained = ", ".join(node.name for node in state.nodes if node.drained)

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -137,7 +138,7 @@ def build_package(folder, version="0.6.0", name="hactl", label_format=13, preins
 @pytest.fixture
 def host(daemon, monkeypatch):
     """It stands for every node, runs their scripts here, and installs nothing. The daemon answers only `status`."""
-    daemon["status"] = {"ok": True, "result": encode(WELL)}
+    daemon["status"] = {"ok": True, "result": deepcopy(encode(WELL))}
     run_here = over_ssh.Remote(os.uname().nodename).run
 
     def run_script(script, **options):
@@ -248,7 +249,7 @@ def refusal_of_the_package(folder, answers, installed="0.5.0+1", running=True):
 
 
 def test_the_package_refuses_a_rolling_upgrade_from_below_0_5_0(tmp_path):
-    step, shown = "Upgrade all nodes to 0.5.0 first", encode(WELL)
+    step, shown = "Upgrade all nodes to 0.5.0 first", deepcopy(encode(WELL))
     assert step in refusal_of_the_package(tmp_path, {}, "0.4.1+1")
     assert refusal_of_the_package(tmp_path, {}, "0.4.1+1", running=False) == ""
     assert refusal_of_the_package(tmp_path, {"status": shown}) == ""
