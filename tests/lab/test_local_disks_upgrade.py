@@ -1,63 +1,186 @@
-"""A mirror that the previous release created on local disks goes through a rolling upgrade."""
+"""A cluster that the previous release created on local disks goes through a rolling upgrade."""
 
-import re
+import json
 
 import pytest
 
+from fencing.label import FORMAT
+from hwlab.cluster.faults import inject
 from hwlab.cluster.packages import install_packages
-from hwlab.cluster.setup import serve, wait_until
-from hwlab.image.package import RELEASES, ensure_commit, ensure_previous
-from tests.lab.labs import assert_valid, fresh_lab, server
-from tests.lab.stock_hosts import assert_clean_status
+from hwlab.cluster.setup import serve, status, wait_until
+from hwlab.image.package import PREVIOUS_VERSION, ensure_package, ensure_previous
+from hwlab.machines.topology import LAN, SAN, HostRole
+from tests.lab.labs import WritingClient, assert_all_there, assert_valid, fresh_lab, server
+from tests.lab.test_first_day import prepare
+from tests.lab.test_import import hactl, volumes
 from tests.lab.test_local_disks import assert_legs_equal
-from tests.lab.test_migrate import allow_ssh
+from tests.lab.test_notifications import POSTFIX, Inbox, set_command
 from tests.lab.test_snapshot_drills import Contents, names, snapshot
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
-SET_UP_BACKUP = """set -e
-mkdir -p --mode=700 /etc/hactl/backup; cd /etc/hactl/backup; echo secret >v1.password
-printf '%s\n' RESTIC_REPOSITORY=sftp:root@c1:/root/backup RESTIC_PASSWORD_FILE=$PWD/v1.password >v1
+NEW, OLD = "/root/hactl_VERSION_all.deb", "/root/previous.deb"
+BACKUP_FILE = """set -e
+mkdir -p --mode=700 /etc/hactl/backup; cd /etc/hactl/backup; echo s3cret >v1.password
+printf '%s\n' RESTIC_REPOSITORY=sftp:root@$1:/root/backup RESTIC_PASSWORD_FILE=$PWD/v1.password >v1
 systemctl enable --now hactl-backup@v1.timer
-sync
 """
-"""These are the steps of release 0.4.0."""
-RESTIC = "set -a; . /etc/hactl/backup/v1; restic"
+WAIT_S = 240
 
 
-@pytest.mark.parametrize("release", [ensure_previous, ensure_commit("59c6521f")], ids=["0.4.0", "0.5.0"])
-def test_the_upgrade_is_valid_and_leaves_equal_legs(release, monkeypatch):
-    monkeypatch.setitem(RELEASES, "previous", release)
+def test_the_upgrade_is_valid_and_leaves_equal_legs():
     with fresh_lab("localupgrade", "local") as lab:
         assert_valid(lab, "local-rolling-upgrade")
         assert_legs_equal(lab)
 
 
-def test_snapshots_and_backups_outlast_the_upgrade(tmp_path):
-    def back_up():
-        contents.change()
-        server(lab).sh("systemctl start hactl-backup@v1 || ! journalctl -u hactl-backup@v1 >&2", timeout_s=300)
-        return contents.state.split()[0]
+class Site:
+    """n1 and n2 serve v1, which has snapshots and a backup. v2 is stopped, n3 is drained, and c1 gets the mail."""
 
-    with fresh_lab("backupupgrade", "localsnap") as lab:
-        lab.up(print)
-        serve(lab, print, ensure_previous)
-        servers = [lab.hosts["n1"], lab.hosts["n2"]]
-        install_packages(servers, ["restic"], tmp_path)
-        for node in servers:
-            allow_ssh(lab, node, lab.hosts["c1"])
-            node.sh(SET_UP_BACKUP, timeout_s=60)
-        servers[0].sh(f"{RESTIC} init", timeout_s=120)
-        wait_until(lambda: names(lab), "the first scheduled snapshot", every_s=1)
+    def __init__(self, lab, work):
+        self.lab, self.nodes, self.client = lab, lab.with_role(HostRole.NODE), lab.hosts["c1"]
+        self.n1, self.n2, self.n3 = self.nodes
+        self.servers = self.nodes[:2]
+        self._install(work)
+        wait_until(lambda: names(lab), "the first scheduled snapshot", WAIT_S, 1)
         snapshot(lab, "schedule v1 none")
-        (contents := Contents(lab)).add()
-        states = [back_up()]
-        assert_valid(lab, "local-rolling-upgrade")
-        server(lab).sh("hactl volume backup show v1", timeout_s=60)  # The previous release lacks this command.
-        contents.check()
-        states.append(back_up())
-        saved = re.findall(r'"short_id":"(\w+)"', servers[1].sh(f"{RESTIC} snapshots --json", timeout_s=120))
-        dump = f"{RESTIC} dump $1 /srv/v1.snapshot/export/state | md5sum"
-        assert [servers[1].sh(dump, name, timeout_s=120).split()[0] for name in (saved[0], saved[-1])] == states
-        assert {node.sh("systemctl is-active hactl-backup@v1.timer") for node in servers} == {"active"}
-        assert_clean_status(lab)
+        self.contents, self.inbox = Contents(lab), Inbox(self.client)
+        self.contents.add()
+        snapshot(lab, f"hold v1 {names(lab)[-1]}")
+        disks = f"n1:/dev/ubdc n2:/dev/ubdc --witness n3 --storage-network {lab.topology.networks[SAN]}"
+        hactl(self.n1, f"volume add v2 {disks} --address 10.77.1.51/24 --clients 10.77.1.0/24 --format")
+        hactl(self.n1, "volume stop v2")
+        hactl(self.n1, "node drain n3")
+        self.n1.sh(set_command(lab), timeout_s=WAIT_S)
+        self.mail_settings = hactl(self.n1, "notify show --json")
+
+    def _install(self, work):
+        self.lab.up(print)
+        serve(self.lab, print, ensure_previous)
+        prepare(self.lab)
+        install_packages(self.servers, ["restic"], work / "restic")
+        install_packages([self.client], ["postfix"], work / "postfix")
+        self.client.sh(POSTFIX, timeout_s=WAIT_S)
+        files = "/root/.ssh/id_ed25519", "/root/.ssh/config"
+        access = {path: self.n1.command.run(["cat", path]).stdout for path in files}
+        for node in self.servers:
+            node.command.put(access, mode=0o600)
+            node.command.put({NEW: ensure_package(print).file, OLD: ensure_previous(print).file})
+
+    def move_backup_into_the_cluster(self):
+        """The backup begins with a file on each server, so the package must refuse, and name the remedy."""
+        for node in self.servers:
+            node.sh(BACKUP_FILE, self.client.addresses[LAN], timeout_s=WAIT_S)
+        server(self.lab).sh("set -a; . /etc/hactl/backup/v1; restic init", timeout_s=WAIT_S)
+        server(self.lab).sh("systemctl start hactl-backup@v1", timeout_s=WAIT_S)
+        remedy = "volume backup set-restic v1 --env-file /etc/hactl/backup/v1"
+        assert f"'hactl {remedy}'" in hactl(self.n1, f"upgrade {NEW}", fails=True)
+        assert self.upgraded() == []
+        hactl(self.n1, remedy)
+        for node in self.servers:
+            node.sh("rm /etc/hactl/backup/v1.password")
+
+    def upgraded(self):
+        return [node for node in self.nodes if ensure_package(print).version in node.sh("dpkg-query --show hactl")]
+
+    def settle(self):
+        for node in self.nodes:
+            script = "until hactl upgrade --check && hactl status --check; do sleep 2; done >/dev/null 2>&1"
+            done = node.command.run(["timeout", str(WAIT_S), "sh", "-c", script], timeout_s=WAIT_S + 60, check=False)
+            assert done.status == 0, node.sh("hactl upgrade --check 2>&1; hactl status 2>&1; true", timeout_s=WAIT_S)
+
+    def lead(self, wanted):
+        """The able node with the lowest number wins an election, so the other server is restarted if it leads."""
+        for _ in self.nodes:
+            self.settle()
+            if (leader := self.lab.hosts[status(self.nodes)["leader"]]) is wanted:
+                return
+            leader.sh("systemctl restart hactl-nodewatch", timeout_s=WAIT_S)
+        pytest.fail(f"{wanted.name} does not become the leader")
+
+    def check_orders(self):
+        """Every node answers for itself, with the commands of its own release."""
+        self.settle()
+        upgraded = [node.name for node in self.upgraded()]
+        for node in self.nodes:
+            shown = status([node])
+            assert [row["name"] for row in shown["nodes"] if row["drained"]] == ["n3"]
+            assert [row["name"] for row in shown["nodes"] if row["version"] != PREVIOUS_VERSION] == upgraded
+            assert (volumes(node)["v2"]["wanted"], volumes(node)["v2"]["server"]) == ("stopped", None)
+            assert hactl(node, "notify show --json") == self.mail_settings
+            [backup] = json.loads(node.sh("hactl volume backup show v1 --json", timeout_s=WAIT_S))
+            assert backup["destination"].endswith(":/root/backup")
+
+    def check_data(self, primary):
+        """The volume moves there, gets a snapshot, and is backed up by order of the other server."""
+        self.settle()
+        [other] = (node for node in self.servers if node is not primary)
+        hactl(other, f"volume move v1 {primary.name}")
+        self.settle()
+        assert server(self.lab) is primary
+        self.contents.add()
+        hactl(other, "volume backup run v1 restic")
+        dump = "hactl volume backup restic v1 dump latest /srv/v1.snapshot/export/state | md5sum"
+        assert primary.sh(dump, timeout_s=WAIT_S).split()[0] == self.contents.state.split()[0]
+
+    def check_mail(self):
+        """Both releases must notice the loss of a host and its return, and the leader must report them."""
+
+        def await_mail(beginning):
+            def arrived():
+                return any(each.startswith(beginning) and "n3" in each for each in self.inbox.subjects())
+
+            wait_until(arrived, f"a mail that begins with {beginning!r}", WAIT_S, 3)
+
+        self.inbox.skip()
+        self.n3.power.off()
+        await_mail("node n3: unreachable")
+        for node in self.servers:
+            assert "node-unreachable" in {each["code"] for each in status([node])["problem_details"]}
+        self.n3.power.on()
+        await_mail("resolved: ")
+
+
+@pytest.mark.parametrize("leader_is", ["first", "last"])
+def test_orders_snapshots_backups_and_mail_outlast_the_upgrade(leader_is, tmp_path):
+    with fresh_lab("upgrade", "localsnap") as lab:
+        site = Site(lab, tmp_path)
+        first, last = site.servers if leader_is == "first" else reversed(site.servers)
+        writer = WritingClient(site.client)
+        site.move_backup_into_the_cluster()
+        site.lead(site.n1)
+
+        inject("this-release", first)
+        site.lead(site.n1)
+        site.check_orders()
+        site.check_data(first)
+        site.check_mail()
+
+        # The node goes back after this release has stored an order with a secret.
+        first.sh("echo s3cret >password")
+        repository = f"sftp:root@{site.client.addresses[LAN]}:/root/backup"
+        hactl(first, f"volume backup set-restic v1 {repository} --password-file password --forget '--keep-last 9'")
+        hactl(first, f"upgrade {OLD}")
+        assert site.upgraded() == []
+        site.check_orders()
+        site.check_data(first)
+
+        for node in (first, site.n3):
+            inject("this-release", node)
+            site.settle()
+        site.lead(site.n1)
+        site.check_orders()
+        site.check_data(last)
+
+        hactl(last, f"upgrade {NEW}")
+        assert site.upgraded() == site.nodes
+        site.check_orders()
+        site.check_data(last)
+        site.check_mail()
+
+        assert_all_there(site.client, writer.end()["acknowledged"])
+        assert first.sh(f"dpkg-deb --field {NEW} Hactl-Label-Format") == str(FORMAT)
+        for node in site.servers:
+            assert node.sh("systemctl list-units --all --plain --no-legend 'hactl-backup@*.timer'") == ""
+        for words in ("node resume n3", "volume start v2"):
+            hactl(last, words)
         assert_legs_equal(lab)
