@@ -36,7 +36,7 @@ def node_reinstall(names: tuple[str, ...], package: Path | None, config: Path) -
     copies the configuration and the cluster key, and starts the daemons. An intact local disk is used without a full
     copy, and a mirror witness is replaced. If several nodes are lost, name them together.
 
-    Example: hactl node reinstall n2 --package ./hactl_0.4.0_all.deb
+    Example: hactl node reinstall n2 --package ./hactl_0.6.0_all.deb
     """
     state, cluster = call(GetStatus()), read_cluster(config)
     lost = [name for name in dict.fromkeys(names) if named("node", name, state.nodes).state != NodeStanding.ALIVE]

@@ -3,6 +3,5 @@ hactl_me: "{{ ansible_facts.hostname }}"
 hactl_local_disk: '^[\w.-]+:(/dev/.+|[a-z][\w-]*)$'
 hactl_plan: "{{ ['--plan'] if hactl_checking else [] }}"
 hactl_checking: "{{ hactl_trial is skipped }}"
-# Releases up to 0.3.0 lack `would_change`, so check mode assumes a change there.
 hactl_verdict: "{{ 'would_change' if hactl_checking else 'changed' }}"
 hactl_snapshot_tools: "{{ ['thin-provisioning-tools'] if hactl_volumes | selectattr('snapshots', 'defined') | list else [] }}"
