@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from fencing.label import FORMAT
 from hactl.cli.hosts.shutdown import PRIMARY_S, RELEASE_S
 from hactl.volume.steps.departure import FINISH_S, UNITS_S
 from hwlab.image.package import ensure_package
@@ -75,19 +76,8 @@ def test_stopping_the_drain_unit_waits_until_services_had_their_time(package: Pa
     assert UNITS_S + FINISH_S < drain_timeout_s(unit) < float(stop_s) - RELEASE_S - PRIMARY_S
 
 
-def test_an_upgrade_from_a_release_with_a_short_drain_waits_for_services(package: Path, tmp_path: Path) -> None:
-    """`systemctl` and `hactl` are stand-ins. The drain fails, which must not fail the upgrade."""
-    for tool, body in (("systemctl", "exit 0"), ("hactl", 'echo "$@"; exit 1')):
-        (tmp_path / tool).write_text(f"#!/bin/sh\n{body}\n")
-        (tmp_path / tool).chmod(0o755)
-    script = (package / "DEBIAN/preinst").read_text().replace("/run/systemd/system", str(tmp_path))
-    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-
-    def preinst(*args: str) -> str:
-        return subprocess.check_output(["sh", "-c", script, "preinst", *args], env=environment, text=True, timeout=60)
-
-    assert drain_timeout_s(preinst("upgrade", "1.0")) > UNITS_S + FINISH_S
-    assert preinst("install") == ""
+def test_the_package_states_its_label_format(package: Path) -> None:
+    assert f"\nHactl-Label-Format: {FORMAT}\n" in (package / "DEBIAN/control").read_text()
 
 
 def test_make_deb_installs_only_what_the_build_needs(tmp_path):

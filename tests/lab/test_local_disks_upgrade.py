@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from fencing.label import FORMAT
 from hwlab.cluster.faults import inject
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import serve, status, wait_until
@@ -178,7 +177,6 @@ def test_orders_snapshots_backups_and_mail_outlast_the_upgrade(leader_is, tmp_pa
         site.check_mail()
 
         assert_all_there(site.client, writer.end()["acknowledged"])
-        assert first.sh(f"dpkg-deb --field {NEW} Hactl-Label-Format") == str(FORMAT)
         for node in site.servers:
             assert node.sh("systemctl list-units --all --plain --no-legend 'hactl-backup@*.timer'") == ""
         for words in ("node resume n3", "volume start v2"):
