@@ -80,9 +80,9 @@ def test_the_catalog_of_a_snapshot_layer_is_found_and_its_order_is_understood():
     assert table_of(read.clients, read.exports).quotas == {"/home": 500 << 30}
 
 
-def test_a_volume_of_0_4_has_no_protection_and_keeps_its_label_format():
+def test_a_volume_of_0_4_has_no_protection_and_stays_readable_for_0_5_0():
     read = label.decode((STORED / "0.4.0/label-f11.bin").read_bytes())
-    assert (read.protect_days, read.format) == (label.UNPROTECTED, 11)
+    assert (read.protect_days, read.format) == (label.UNPROTECTED, 12)
 
 
 def test_the_notes_of_a_snapshot_layer_open():
