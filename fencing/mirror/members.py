@@ -75,7 +75,7 @@ def legs(label: Label) -> set[str]:
     return set(label.wwids) - having(label, WITNESS)
 
 
-def is_pulse(before: Label, after: Label) -> bool:
+def is_label_heartbeat(before: Label, after: Label) -> bool:
     """Returns whether the labels differ at most by the counters that the owner writes every few seconds."""
     same_size = len(before.seen) == len(after.seen)
     return before == after or (

@@ -222,9 +222,9 @@ class MirrorHandle(Handle):
 
     @property
     def current(self) -> frozenset[str]:
-        """The members that have taken the last proposal, or have since taken one that differs only by its pulse."""
-        label, results = self.proposed, self._results.copy()
-        return frozenset(wwid for wwid, own in results.items() if own is label or members.is_pulse(own, label))
+        """The members that have taken the last proposal, or have since taken one that differs only by a heartbeat."""
+        label, results = self.proposed, self._results.copy().items()
+        return frozenset(wwid for wwid, own in results if own is label or members.is_label_heartbeat(own, label))
 
     @classmethod
     def acquire(cls, known: Label, ports: MirrorPorts, *, floor: int, intent: Intent, settle: Settle) -> MirrorHandle:

@@ -117,8 +117,8 @@ class Inventory:
     async def scan(self, *, routine: bool = False) -> None:
         """Reads every disk. A `routine` scan leaves out those of idle mirrors, whose labels the sweep reads."""
         mirrors = (volume for volume in self.seen.values() if isinstance(volume.storage.disk, MirroredDisk))
-        found, resting = None, [volume for volume in mirrors if routine and volume.is_idle]
-        skipped = {device for volume in resting for device in volume.storage.luns.devices.values()}
+        found, idle = None, [volume for volume in mirrors if routine and volume.is_idle]
+        skipped = {device for volume in idle for device in volume.storage.luns.devices.values()}
         with self.node.background.attempt("scanning the disks"):
             found = await self._disks.scan(routine=routine, skipped=skipped)
         if found is None:
@@ -193,7 +193,7 @@ class Inventory:
         claims = {volume.label.volume_uuid: volume.storage.luns.identify()}
         claims |= {rival.label.volume_uuid: rival.identify() for rival in rivals}
         label = luns.label if luns is not None and luns.label.epoch >= volume.label.epoch else volume.label
-        is_news = claims != volume.claims or not members.is_pulse(volume.label, label)
+        is_news = claims != volume.claims or not members.is_label_heartbeat(volume.label, label)
         volume.claims = claims
         volume.relabel(label)
         if is_news:

@@ -243,7 +243,7 @@ def stop_after_a_write(world, *away):
     world.heal()
     world.run(3 * CLEAR_S)
     owner = world.owner()
-    owner.order(partial(owner.keeper.guard, pulse=True))
+    owner.order(partial(owner.keeper.guard, heartbeat=True))
     world.run(0.5)
     snapshot = world.arrays["b"].snapshot(world.now_s)
     world.start(owner, owner.in_kernel, partial(owner.write, 3))

@@ -10,7 +10,7 @@ from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
 from hactl.api.status.problems import mirror
 from hactl.config.storage_orders import pending_orders
-from hactl.volume.storage.mirror.keeper import PULSE_S
+from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S
 
 from .mirror_model.disks import CHUNKS, FOREIGN
 from .mirror_model.sysfs import modelled_devices
@@ -106,11 +106,11 @@ def test_a_restored_mirror_witness_does_not_keep_a_primary_that_can_commit_nothi
     world.unanswered = 0
     world.follow_the_status()
     older = world.arrays[W].label
-    world.run(3 * PULSE_S)
+    world.run(3 * LABEL_HEARTBEAT_S)
     world.absent |= {B} if loses_a_leg else set()
-    world.run(3 * PULSE_S)
+    world.run(3 * LABEL_HEARTBEAT_S)
     seed_label(world.arrays[W].unit, older)
-    world.run(3 * PULSE_S)
+    world.run(3 * LABEL_HEARTBEAT_S)
     label = world.follow_the_status()
     assert (label.epoch > older.epoch, B not in label.wwids) == (loses_a_leg, loses_a_leg)
     assert all(world.arrays[leg].has(world.checker.acknowledged) for leg in members.legs(label))
@@ -138,7 +138,7 @@ def test_the_bitmap_must_cover_snapshots_that_the_labels_cannot_tell_apart(monke
     older, world.writing = world.snapshot(A), True
     world.run(0.5)
     world.writing = False
-    world.run(2 * PULSE_S - 1)
+    world.run(2 * LABEL_HEARTBEAT_S - 1)
     world.stop()
     world.arrays |= {A: older, B: world.snapshot(B)}
     world.checker.forgive()

@@ -11,7 +11,7 @@ from fencing.mirror.quorum import Restored, read_majority
 from fs.mount.mirror.model import CLEAR_S
 from hactl.volume.storage.mirror import retries
 from hactl.volume.storage.mirror.copy_turns import TURN_S
-from hactl.volume.storage.mirror.keeper import PULSE_S, MirrorKeeper
+from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S, Activity, MirrorKeeper
 
 from .mirror import World
 from .mirror_model.cluster import simulated
@@ -97,10 +97,10 @@ def test_a_leg_waits_for_the_copy_of_another_mirror_but_only_for_one_turn(world,
     world.run(1.5)
     assert keeper.copy_turns.take("other", keeper.handle.ports.clock(), for_copy=True)
     world.run(TURN_S - 5)
-    assert members.having(keeper.handle.proposed, members.STALE) == {"b"} and keeper.is_calm
+    assert members.having(keeper.handle.proposed, members.STALE) == {"b"} and keeper.activity is Activity.WAITING
     if other_copy_ends:
         keeper.copy_turns.end("other")
-    world.run(PULSE_S + (3 if other_copy_ends else 8))
+    world.run(LABEL_HEARTBEAT_S + (3 if other_copy_ends else 8))
     assert complete(world) == {"a", "b"} and keeper.copy_turns.take("next", keeper.handle.ports.clock(), for_copy=True)
 
 

@@ -1,4 +1,4 @@
-"""Notices that the devices of a resting mirror need attention."""
+"""Notices that the devices of a mirror need attention, while its keeper does not poll."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ LARGE_BITMAP_BYTES = 992 << 10
 BLOCK_BYTES = 4096
 CLEAR_S = 12
 """md keeps a chunk's bit for at least this long after its last write, and for at most three times as long. The labels
-of two snapshots show no restore if they are less than two pulses apart, so the bitmap must cover that time."""
+of two snapshots show no restore if they are less than two label heartbeats apart, so the bitmap must cover that."""
 NEVER_S = 2_000_000
 """With this interval, md clears no bit."""
 MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(BLOCK_BYTES, b"\0")

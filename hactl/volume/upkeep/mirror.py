@@ -1,7 +1,7 @@
 """Runs the keeper of a mirror whenever this node owns the volume.
 
-The keeper polls while the mirror has work or I/O in flight. A calm mirror has no task and no timer. It is *stirred*
-when the kernel announces a change, and when the sweep's sample of its devices is unusual or hangs.
+The keeper polls while the mirror is busy. Otherwise it has no task and no timer. It is woken when the kernel announces
+a change, and when the sweep's sample of its devices is unusual or hangs.
 
 A slow node has more I/O in flight, so polling would make it slower still. While hactld is short of CPU time and several
 mirrors have work, only the sweep and the kernel's announcements start their keepers.
@@ -20,7 +20,7 @@ from hactl.background import Job, JobOwner, in_pool
 from hactl.volume.local import NodeContext
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.mirror.disk import MirroredDisk
-from hactl.volume.storage.mirror.keeper import MirrorKeeper
+from hactl.volume.storage.mirror.keeper import Activity, MirrorKeeper
 
 GUARDS_PER_REPAIR, GUARDS_PER_WINDOW = 5, 2
 POLLED_MAX, CPU_SHARE_MAX = 2, 0.5
@@ -40,8 +40,8 @@ class MirrorUpkeep:
         self._watch: DeviceWatch | None = None
         self._watched: object = None
         self._is_sampling = self._sample_has_begun = False
-        self._is_pulse_due = self._is_idle = False
-        disk.stir = self.stir
+        self._is_heartbeat_due = self._is_idle = False
+        disk.wake_keeper = self.wake_keeper
         if disk.records.held(disk.volume):  # This is also needed if the volume is only to be released.
             node.background.start(self._adopt())
 
@@ -50,41 +50,38 @@ class MirrorUpkeep:
             await self._executor.on_disk(self._disk.verify)
 
     @property
-    def is_settled(self) -> bool:
-        """All members of the mirror answer and are up to date, and the keeper has nothing to do."""
-        if self._watch is None or self._guard.is_running or not (keeper := self._disk.keeper_if_owned):
-            return False
-        label = keeper.handle.proposed
-        return members.is_whole(label) and len(keeper.handle.answering) == len(label.wwids) and self._disk.is_calm
+    def activity(self) -> Activity:
+        return Activity.BUSY if self._watch is None or self._guard.is_running else self._disk.activity
 
-    def stir(self) -> None:
+    def wake_keeper(self) -> None:
         self._guard.wake()
         self._repair.wake()
 
-    def pulse(self, *, is_idle: bool) -> None:
-        """Has the label written. After that, an idle mirror needs no look at its copies and comparisons."""
+    def write_label_heartbeat(self, *, is_idle: bool) -> None:
+        """After the heartbeat, an idle mirror needs no look at its copies and comparisons."""
         if self._disk.keeper_if_owned:
-            self._is_pulse_due, self._is_idle = True, is_idle
+            self._is_heartbeat_due, self._is_idle = True, is_idle
             self._guard.wake()
 
-    def sample(self, disturbed: Callable[[], None]) -> None:
-        """Must be called in each sweep. `disturbed` is called if the devices are in use or have changed."""
+    def sample(self, end_idle: Callable[[], None]) -> None:
+        """Must be called in each sweep. `end_idle` is called if the devices are in use or have changed."""
         if self._watch is None:
             if self in self._node.polled_mirrors and not self._guard.is_running:
-                self.stir()
+                self.wake_keeper()
             return
         if not self._is_sampling:
             self._is_sampling = True
-            self._node.background.start(self._sample(self._watch, disturbed))
+            self._node.background.start(self._sample(self._watch, end_idle))
         if self._guard.is_running:
             return
         keeper = self._disk.keeper_if_owned
-        if self._sample_has_begun or not self._disk.is_calm:  # A sample that only awaits its thread shows nothing.
-            self.stir()
+        # A sample that only awaits its thread shows nothing.
+        if self._sample_has_begun or self._disk.activity is Activity.BUSY:
+            self.wake_keeper()
         elif keeper and keeper.awaits_a_label:
             self._guard.wake()
 
-    async def _sample(self, watch: DeviceWatch, disturbed: Callable[[], None]) -> None:
+    async def _sample(self, watch: DeviceWatch, end_idle: Callable[[], None]) -> None:
         def read() -> bool:
             self._sample_has_begun = True
             try:
@@ -97,8 +94,8 @@ class MirrorUpkeep:
             is_as_expected = await self._node.batch(read)
         self._is_sampling = False
         if not is_as_expected:
-            disturbed()
-            self.stir()
+            end_idle()
+            self.wake_keeper()
 
     async def _guard_once(self) -> None:
         with self._node.background.attempt(f"guarding the mirror of volume {self._disk.volume}"):
@@ -106,12 +103,12 @@ class MirrorUpkeep:
                 await self._guard_with(keeper)
             else:
                 self._unwatch()
-        await self._repeat_unless_calm(self._guard, keeper, 1)
+        await self._repeat_while_busy(self._guard, keeper, 1)
 
     async def _guard_with(self, keeper: MirrorKeeper) -> None:
-        pulse, self._is_pulse_due = self._is_pulse_due, False
+        heartbeat, self._is_heartbeat_due = self._is_heartbeat_due, False
         try:
-            await in_pool(lambda: self._disk.guard(keeper, pulse=pulse, is_idle=self._is_idle))
+            await in_pool(lambda: self._disk.guard(keeper, heartbeat=heartbeat, is_idle=self._is_idle))
         except LostRace:
             if self._disk.keeper_if_owned is keeper:
                 await self._executor.silence()
@@ -119,7 +116,7 @@ class MirrorUpkeep:
         legs = members.having(keeper.handle.proposed, members.COMPLETE)
         if self._watched != (keeper.handle, legs):
             self._unwatch()
-        if not self._disk.is_calm:
+        if self._disk.activity is Activity.BUSY:
             self._repair.wake()
         elif self._watch is None:
             with suppress(OSError, KeyError):  # A device has just gone. Without a watch, the keeper polls.
@@ -127,9 +124,9 @@ class MirrorUpkeep:
                 self._watch = watch = await in_pool(keeper.device.watch, disks)
                 self._watched = keeper.handle, legs
                 asyncio.get_running_loop().add_reader(
-                    watch.fileno(), lambda: self.stir() if watch.acknowledge() else None
+                    watch.fileno(), lambda: self.wake_keeper() if watch.acknowledge() else None
                 )
-                self.stir()  # Earlier changes were not announced.
+                self.wake_keeper()  # Earlier changes were not announced.
 
     async def _resync(self) -> None:
         disk = self._disk
@@ -137,14 +134,14 @@ class MirrorUpkeep:
             if keeper := disk.keeper_if_owned:
                 disk.copy = await self._executor.on_service(lambda _: disk.resync_legs(keeper))
         # A copy waits for this job after each window.
-        await self._repeat_unless_calm(self._repair, keeper, GUARDS_PER_WINDOW if disk.copy else GUARDS_PER_REPAIR)
+        await self._repeat_while_busy(self._repair, keeper, GUARDS_PER_WINDOW if disk.copy else GUARDS_PER_REPAIR)
 
-    async def _repeat_unless_calm(self, job: Job, keeper: MirrorKeeper | None, intervals: int) -> None:
+    async def _repeat_while_busy(self, job: Job, keeper: MirrorKeeper | None, intervals: int) -> None:
         """The pause also limits the rate at which events can start the job."""
         polled = self._node.polled_mirrors
         if keeper:
             await asyncio.sleep(intervals * guard_interval_s(self._node.config.cluster.timing.heartbeat_ms))
-        if not keeper or (self._watch is not None and self._disk.is_calm):
+        if not keeper or (self._watch is not None and self._disk.activity is not Activity.BUSY):
             polled.discard(self)
             return
         polled.add(self)

@@ -16,7 +16,7 @@ from hactl.errors import HaError
 from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
 from hactl.volume.state_machine import VolumePhase
 
-CHECK_EVERY_S, RESTING_CHECK_EVERY_S = 2.0, 30.0
+CHECK_EVERY_S, IDLE_CHECK_EVERY_S = 2.0, 30.0
 _LASTS_S = (READY_S - CHECK_EVERY_S) / 2
 """An older result could expire before a node that becomes a backup again is checked, so that readiness would flap."""
 _SILENT_DISK = "its disk has not answered"
@@ -27,29 +27,29 @@ class Readiness:
 
     def __init__(self, volume: LocalVolume) -> None:
         self._volume = volume
-        self._may_rest = self._is_looking = False
+        self._may_idle = self._is_looking = False
         self._connections: DeviceWatch | None = None
         """Their states before the last check, if that found no blocker while the mirror was idle."""
 
     def follow(self, is_idle_elsewhere: bool, *, looks: bool) -> bool:
-        """Must be called in each sweep. Returns whether a rest has ended, so that a check is due now."""
+        """Must be called in each sweep. Returns whether the idle state has ended, so that a check is due now."""
         volume = self._volume
         is_backup = volume.runtime.machine.phase is VolumePhase.STANDBY
-        self._may_rest = is_backup and is_idle_elsewhere
+        self._may_idle = is_backup and is_idle_elsewhere
         if volume.served:  # The state machine checks the disk.
             volume.readiness_blocker, volume.checked_s = None, volume.node.clock.monotonic_s()
         elif not is_backup and volume.node.clock.monotonic_s() - volume.checked_s > _LASTS_S:
             volume.readiness_blocker = volume.readiness_blocker or "not checked yet"
-        if not self._may_rest:
+        if not self._may_idle:
             self.close()
         if not is_backup:
             return False
-        had_rested, volume.is_idle = volume.is_idle, self._connections is not None
-        if had_rested and not volume.awaits:
+        was_idle, volume.is_idle = volume.is_idle, self._connections is not None
+        if was_idle and not volume.awaits:
             volume.checked_s = volume.node.clock.monotonic_s()
         if self._connections and looks and not self._is_looking:
             volume.node.background.start(self._look(self._connections))
-        return had_rested and not volume.is_idle
+        return was_idle and not volume.is_idle
 
     async def _look(self, connections: DeviceWatch) -> None:
         self._is_looking = True
@@ -67,7 +67,7 @@ class Readiness:
     async def check(self) -> None:
         volume, later = self._volume, asyncio.get_running_loop().call_later
         volume.replay, volume.pool, volume.failed_chores = RecentReplays(), None, {}
-        if self._may_rest and not self._connections and not volume.unready():
+        if self._may_idle and not self._connections and not volume.unready():
             disks = list(volume.storage.luns.devices.values())
             with suppress(OSError):  # A device has just gone.
                 self._connections = await volume.node.batch(lambda: DeviceWatch((), connection_states(disks)))
@@ -113,5 +113,5 @@ async def _check_readiness(volume: LocalVolume) -> None:
     volume.note_waiting(False)
     if label is not None and not volume.runtime.machine.holding:
         volume.relabel(label)
-    if volume.unready() != unready or not members.is_pulse(known, volume.label):
+    if volume.unready() != unready or not members.is_label_heartbeat(known, volume.label):
         node.changed()

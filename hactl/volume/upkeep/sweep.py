@@ -21,17 +21,17 @@ from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.state_machine import CheckMoved, VolumePhase
 from hactl.volume.state_machine.verdict import CHECK_EVERY_MS
 from hactl.volume.storage.mirror.disk import MirroredDisk
-from hactl.volume.storage.mirror.keeper import PULSE_S
+from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S, Activity
 from hactl.volume.upkeep import primary
 from hactl.volume.upkeep.chores import has_chores
 from hactl.volume.upkeep.mirror import MirrorUpkeep
-from hactl.volume.upkeep.readiness import CHECK_EVERY_S, RESTING_CHECK_EVERY_S, Readiness
+from hactl.volume.upkeep.readiness import CHECK_EVERY_S, IDLE_CHECK_EVERY_S, Readiness
 
 SWEEP_S = CHECK_EVERY_MS / 1000
 IDLE_AFTER_S = 10.0
-UNSETTLED_SWEEPS = 3
-"""A mirror that has work for so many sweeps is not idle. The backup nodes then find a common pause of the storage
-before the primary gives up."""
+UNQUIET_SWEEPS = 3
+"""A mirror that is not quiet for so many sweeps is not idle. The backup nodes then find a common pause of the
+storage before the primary gives up."""
 _SPARE_MS = 1000
 """The state machine verifies an idle mirror itself if the sweep is this late."""
 
@@ -62,7 +62,7 @@ VOLUME_JOBS = (
     VolumeJob(
         "checking the readiness for",
         CHECK_EVERY_S,
-        RESTING_CHECK_EVERY_S,
+        IDLE_CHECK_EVERY_S,
         lambda swept: swept.readiness.check(),
         _is_backup,
     ),
@@ -89,8 +89,8 @@ class SweptVolume:
             else None
         )
         self._jobs = {job: Job(volume.jobs, None, partial(self._attempt, job)) for job in VOLUME_JOBS}
-        self._label, self._disturbed_s = volume.label, volume.node.clock.monotonic_s()
-        self._unsettled = 0
+        self._label, self._active_s = volume.label, volume.node.clock.monotonic_s()
+        self._unquiet_sweeps = 0
         volume.monitor.wake()
         self._start_jobs(lambda job: True)
 
@@ -107,7 +107,7 @@ class SweptVolume:
         """Starts the checks that belong to every sweep."""
         self.volume.monitor.visit()
         if self._mirror:
-            self._mirror.sample(self._disturb)
+            self._mirror.sample(self._end_idle)
 
     def tend(self, number: int, *, is_idle_elsewhere: bool) -> None:
         """Starts the jobs that are due in the sweep with this number."""
@@ -117,10 +117,10 @@ class SweptVolume:
 
         volume = self.volume
         self._follow_use()
-        if self._mirror and is_due(PULSE_S):
-            self._mirror.pulse(is_idle=volume.is_idle and not is_due(RESTING_CHECK_EVERY_S))
+        if self._mirror and is_due(LABEL_HEARTBEAT_S):
+            self._mirror.write_label_heartbeat(is_idle=volume.is_idle and not is_due(IDLE_CHECK_EVERY_S))
             if volume.is_idle:
-                self._verify_in(0, round(PULSE_S * 1000) + _SPARE_MS)
+                self._verify_in(0, round(LABEL_HEARTBEAT_S * 1000) + _SPARE_MS)
         if self.readiness.follow(is_idle_elsewhere, looks=is_due(CHECK_EVERY_S)):
             self._start_jobs(lambda job: True)
         elif is_due(CHECK_EVERY_S):
@@ -135,20 +135,20 @@ class SweptVolume:
     def _follow_use(self) -> None:
         volume, machine = self.volume, self.volume.runtime.machine
         if machine.phase is VolumePhase.STANDBY:
-            self._disturbed_s = volume.node.clock.monotonic_s()
+            self._active_s = volume.node.clock.monotonic_s()
             return
         before, self._label = self._label, volume.storage.disk.label or volume.label
-        is_settled = not self._mirror or (self._mirror.is_settled and machine.task is None)
-        self._unsettled = 0 if is_settled else self._unsettled + 1
-        is_same = before is self._label or members.is_pulse(before, self._label)
+        is_quiet = not self._mirror or (self._mirror.activity is Activity.QUIET and machine.task is None)
+        self._unquiet_sweeps = 0 if is_quiet else self._unquiet_sweeps + 1
+        is_same = before is self._label or members.is_label_heartbeat(before, self._label)
         has_work = machine.phase is not VolumePhase.SERVING or has_chores(volume)
-        if volume.monitor.take_activity() or self._unsettled >= UNSETTLED_SWEEPS or not is_same or has_work:
-            self._disturb()
-        elif volume.node.clock.monotonic_s() - self._disturbed_s >= IDLE_AFTER_S:
+        if volume.monitor.take_activity() or self._unquiet_sweeps >= UNQUIET_SWEEPS or not is_same or has_work:
+            self._end_idle()
+        elif volume.node.clock.monotonic_s() - self._active_s >= IDLE_AFTER_S:
             self._set_idle(True)
 
-    def _disturb(self) -> None:
-        self._disturbed_s = self.volume.node.clock.monotonic_s()
+    def _end_idle(self) -> None:
+        self._active_s = self.volume.node.clock.monotonic_s()
         self._set_idle(False)
 
     def _set_idle(self, is_idle: bool) -> None:

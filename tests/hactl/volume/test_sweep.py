@@ -25,6 +25,7 @@ from hactl.volume.steps.executor import Executor
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage import disks
 from hactl.volume.storage.mirror.disk import MirroredDisk
+from hactl.volume.storage.mirror.keeper import Activity
 from hactl.volume.timeline import HostClock, Timeline
 from hactl.volume.upkeep import mirror
 from hactl.volume.upkeep.sweep import IDLE_AFTER_S, SWEEP_S, Sweep
@@ -45,11 +46,11 @@ class Mirror(FakeService):
         self.inflight.write_text("   0    0\n")
         self.state.write_text("running\n")
         label = replace(WHOLE, volume=folder.name, volume_uuid=folder.name)
-        self.keeper = Mock(awaits_a_label=False, **{"handle.proposed": label, "handle.answering": set(label.wwids)})
+        self.keeper = Mock(awaits_a_label=False, **{"handle.proposed": label})
         self.keeper.device.watch = lambda disks: self.watch()
-        self.disk = disk = Mock(spec=MirroredDisk, volume=label.volume, label=label, is_calm=True, copy=None)
+        self.disk = disk = Mock(spec=MirroredDisk, volume=label.volume, label=label, activity=Activity.QUIET, copy=None)
         disk.keeper_if_owned, disk.records = self.keeper if served else None, Mock(**{"held.return_value": {}})
-        disk.guard = lambda keeper, pulse, is_idle: self.call("pulse" if pulse else "guard")
+        disk.guard = lambda keeper, heartbeat, is_idle: self.call("heartbeat" if heartbeat else "guard")
         disk.verify, disk.resync_legs = lambda: self.call("verify"), lambda keeper: self.call("resync")
         disk.check, disk.tend_labels = lambda: self.call("readiness") or label, lambda: self.call("clients")
         executor = Executor(
@@ -126,7 +127,7 @@ class Node:
     def add(self, *, served=True):
         self.mirrors.append(made := Mirror(self.context, self.folder / f"v{len(self.mirrors)}", served=served))
         self.sweep.add(made.volume)
-        made.disk.stir()  # A disk does that when it is acquired.
+        made.disk.wake_keeper()  # A disk does that when it is acquired.
         return made
 
     async def settle(self, hung=0):
@@ -175,7 +176,7 @@ def test_an_idle_mirror_asks_its_disks_once_in_five_seconds_and_checks_its_servi
         busy.uses_disks = True
         await node.run(IDLE_AFTER_S + 6)
         await node.run(30)
-        common = {"health": 60, "sample": 60, "clients": 15, "services": 15, "pulse": 6}
+        common = {"health": 60, "sample": 60, "clients": 15, "services": 15, "heartbeat": 6}
         assert idle.calls == {**common, "verify": 6, "inspect": 1} and idle.volume.is_idle
         assert busy.calls == {**common, "verify": 30, "inspect": 15} and not busy.volume.is_idle
 
@@ -193,7 +194,7 @@ def test_a_mirror_that_is_no_longer_idle_is_verified_every_second(play, cause):
             "completed I/O": lambda: setattr(made, "uses_disks", True),
             "I/O in flight": lambda: made.inflight.write_text("0 1\n"),
             "new label": lambda: setattr(made.disk, "label", replace(made.disk.label, threads=99)),
-            "silent member": made.keeper.handle.answering.pop,
+            "silent member": lambda: setattr(made.disk, "activity", Activity.WAITING),
         }[cause]()
         await node.run({"completed I/O": 1, "silent member": 1.5}.get(cause, SWEEP_S))
         assert made.calls["verify"] and not made.volume.is_idle and made.runtime.changed.called
@@ -227,11 +228,11 @@ def test_one_hung_disk_delays_no_other_volume_and_gets_one_call_of_each_kind(pla
         for made in node.mirrors:
             made.uses_disks = True
         await node.run(1)
-        hung.hanging = {"health", "sample", "verify", "pulse", "guard", "resync", "clients", "services", "inspect"}
+        hung.hanging = {"health", "sample", "verify", "heartbeat", "guard", "resync", "clients", "services", "inspect"}
         hung.calls.clear()
         node.settle = lambda _: others_have_finished(node, others)
         await node.run(10)
-        expected = {"health": 20, "sample": 20, "verify": 10, "clients": 5, "services": 5, "inspect": 5, "pulse": 2}
+        expected = {"health": 20, "sample": 20, "verify": 10, "clients": 5, "services": 5, "inspect": 5, "heartbeat": 2}
         assert [made.calls for made in others] == [expected] * 3
         assert [made.runtime.machine.phase for made in others] == [VolumePhase.SERVING] * 3
         assert set(hung.calls.values()) == {1} and hung.runtime.machine.phase is VolumePhase.SUSPENDED
@@ -268,7 +269,7 @@ def test_a_backup_node_looks_at_an_idle_mirror_every_30_seconds_and_at_once_on_t
     play(story)
 
 
-def test_a_resting_backup_node_whose_disk_falls_silent_is_no_longer_ready(play):
+def test_an_idle_backup_node_whose_disk_falls_silent_is_no_longer_ready(play):
     async def story(node):
         made = node.add(served=False)
         node.idle.add(made.volume.label.volume_uuid)
@@ -305,8 +306,8 @@ def test_a_node_that_is_short_of_cpu_time_leaves_many_busy_mirrors_to_the_sweep(
         mirrors = [node.add() for _ in range(mirror.POLLED_MAX + 2)]
         await node.run(2)
         for made in mirrors:
-            made.disk.is_calm = False
+            made.disk.activity = Activity.BUSY
         await node.run(10)
-        assert all(20 <= made.calls["guard"] + made.calls["pulse"] <= 40 for made in mirrors)
+        assert all(20 <= made.calls["guard"] + made.calls["heartbeat"] <= 40 for made in mirrors)
 
     play(story)

@@ -93,8 +93,8 @@ class Kernel:
             return "write errors"
         return "read errors" if wwid in self.md.members and self.md.members[wwid].faulty else None
 
-    def is_stirred(self):
-        """Returns whether a `DeviceWatch` would end the keeper's rest."""
+    def wakes_keeper(self):
+        """Returns whether a `DeviceWatch` would wake the keeper."""
         return any(any(leg.in_flight) or leg.is_cut or self.errors(wwid) for wwid, leg in self.attached.items())
 
     def io(self, wwids):

@@ -14,7 +14,7 @@ from fencing.testing.fake import fake_lun
 from fencing.testing.faulty import Fault, faulty_lun
 from fs.mount.mirror._copier import Copier
 from hactl.volume.storage.mirror.comparisons import Comparisons
-from hactl.volume.storage.mirror.keeper import PULSE_S, MirrorKeeper
+from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S, Activity, MirrorKeeper
 from tests.fencing.conftest import CLUSTER
 
 from .device import Kernel
@@ -235,13 +235,14 @@ class Node:
         comparisons, tended = Comparisons(keeper), None
         self.comparisons = comparisons
 
-        def is_calm():
-            """As `MirroredDisk.is_calm`."""
-            return tended is handle.proposed and keeper.is_calm and comparisons.is_idle and not keeper.rescue.found
+        def is_busy():
+            """As `MirroredDisk.activity`."""
+            has_work = tended is not handle.proposed or not comparisons.is_idle or keeper.rescue.found
+            return has_work or keeper.activity is Activity.BUSY
 
         def guard():
-            is_due = world.now_s >= keeper._committed_s + PULSE_S or keeper.awaits_a_label
-            if not is_due and is_calm() and not kernel.is_stirred():
+            is_due = world.now_s >= keeper._committed_s + LABEL_HEARTBEAT_S or keeper.awaits_a_label
+            if not (is_due or is_busy() or kernel.wakes_keeper()):
                 return
             try:
                 keeper.guard()
@@ -255,12 +256,13 @@ class Node:
             nonlocal tended
             if handle.lost:
                 world.sleep()
-            if is_calm():
+            if not is_busy():
                 return None
             label, tended = handle.label, None
             copy = keeper.tend()
             comparisons.tend()
-            if label and keeper.is_calm and kernel.idle() and kernel.data_bytes() >= label.data_bytes:
+            is_done = keeper.activity is not Activity.BUSY and kernel.idle()
+            if label and is_done and kernel.data_bytes() >= label.data_bytes:
                 tended = label
             return 0.2 if copy and not keeper.rescue.lost else None
 

@@ -12,8 +12,8 @@ import threading
 
 TURN_S = 10.0
 WAITING_S = 6.0
-"""A mirror that waits is calm. If it waits for a copy, it asks again after each label, so this must exceed the
-keeper's `PULSE_S`."""
+"""A mirror that waits does not poll. If it waits for a copy, it asks again after each label, so this must exceed the
+keeper's `LABEL_HEARTBEAT_S`."""
 
 
 class CopyTurns:

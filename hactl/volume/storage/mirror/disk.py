@@ -45,7 +45,7 @@ from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror._timeouts import ReadHold, abort_io
 from hactl.volume.storage.mirror.comparisons import Comparisons
 from hactl.volume.storage.mirror.copy_turns import CopyTurns
-from hactl.volume.storage.mirror.keeper import MirrorKeeper
+from hactl.volume.storage.mirror.keeper import Activity, MirrorKeeper
 from hactl.volume.storage.sets import LunSet
 from nodewatch._host import NOTICE
 
@@ -79,8 +79,8 @@ class MirroredDisk(FencedDisk):
     slack_ms: int = 0
     """How much longer than usual this node keeps the floating IP open while the disks do not answer."""
     copy_turns: CopyTurns = field(default_factory=CopyTurns)
-    stir: Callable[[], None] = lambda: None
-    """Ends the rest of the keeper. It runs on the event loop."""
+    wake_keeper: Callable[[], None] = lambda: None
+    """It runs on the event loop."""
     _is_guarding: bool = False
     _guard_from_s: float = 0.0
     _recorded: Held | None = None
@@ -175,7 +175,7 @@ class MirroredDisk(FencedDisk):
             copy_turns=self.copy_turns,
         )
         self._comparisons, self._keeper, self.outdated = Comparisons(keeper), keeper, frozenset()
-        self._loop.call_soon_threadsafe(self.stir)
+        self._loop.call_soon_threadsafe(self.wake_keeper)
 
     def _abort(self, wwid: str, after_s: float) -> None:
         """A leg that is being aborted is not attached again, or its new I/O would look like the old."""
@@ -229,8 +229,8 @@ class MirroredDisk(FencedDisk):
         except LostRace as lost:
             raise HandleLost(f"{lost.device}: {lost.what}") from lost
         finally:
-            if not self._is_guarding and not self.is_calm:
-                self._loop.call_soon_threadsafe(self.stir)
+            if not self._is_guarding and self.activity is Activity.BUSY:
+                self._loop.call_soon_threadsafe(self.wake_keeper)
 
     def _log_unfenced(self, unfenced: dict[str, str]) -> None:
         for wwid, why in unfenced.items() - self._unfenced.items():
@@ -365,22 +365,23 @@ class MirroredDisk(FencedDisk):
         self._logged = lines
 
     @property
-    def is_calm(self) -> bool:
-        """As `MirrorKeeper.is_calm`, but it also covers `resync_legs`."""
+    def activity(self) -> Activity:
+        """As `MirrorKeeper.activity`, but it also covers `resync_legs`."""
         keeper, comparisons = self._keeper, self._comparisons
         if keeper is None or comparisons is None or self._tended is not keeper.handle.proposed:
-            return False
-        return keeper.is_calm and comparisons.is_idle and not keeper.rescue.found
+            return Activity.BUSY
+        return keeper.activity if comparisons.is_idle and not keeper.rescue.found else Activity.BUSY
 
-    def guard(self, keeper: MirrorKeeper, *, pulse: bool, is_idle: bool) -> None:
-        """A label that differs only by its pulse gives `resync_legs` no work on an idle mirror."""
-        if self.clock.monotonic_s() < self._guard_from_s:  # The keeper is not calm yet, so this is repeated.
+    def guard(self, keeper: MirrorKeeper, *, heartbeat: bool, is_idle: bool) -> None:
+        """A mere label heartbeat gives `resync_legs` no work on an idle mirror."""
+        if self.clock.monotonic_s() < self._guard_from_s:  # The mirror is still busy, so this is repeated.
             return
         before, self._is_guarding = keeper.handle.proposed, True
         try:
-            keeper.guard(pulse=pulse)
+            keeper.guard(heartbeat=heartbeat)
             after = keeper.handle.proposed
-            if pulse and is_idle and self._tended is before and after.seq == before.seq + 1 and keeper.is_calm:
+            is_only_heartbeat = heartbeat and after.seq == before.seq + 1 and keeper.activity is not Activity.BUSY
+            if is_only_heartbeat and is_idle and self._tended is before:
                 self._tended = after
         finally:
             self._is_guarding = False
@@ -393,7 +394,8 @@ class MirroredDisk(FencedDisk):
         self._limit_dirty_pages(keeper)
         if (comparisons := self._comparisons) and comparisons.keeper is keeper:
             comparisons.tend()
-        if label and keeper.is_calm and self.device.idle() and self.device.data_bytes() >= label.data_bytes:
+        is_done = keeper.activity is not Activity.BUSY and self.device.idle()
+        if label and is_done and self.device.data_bytes() >= label.data_bytes:
             self._tended = label
         return replace(copy, bytes_per_s=0, left_s=None) if copy and keeper.rescue.lost else copy
 

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import filterfalse
 
 from fencing.acquisition.ownership import Lost
@@ -31,13 +32,24 @@ from hactl.volume.storage.mirror.returns import LegReturns
 _log = logging.getLogger(__name__)
 
 WORKING, SYNCED, FAILED, CUT = LegCondition
-PULSE_S = 5.0
+LABEL_HEARTBEAT_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
 RETRY_S = 1.0
 SILENT_S = 10.0
 """How long a leg may keep its return waiting before the status says why."""
 HOLD_S = 4.0
 """How long writes are held back for want of a majority, until the volume is given up."""
+
+
+class Activity(Enum):
+    """How much attention a mirror needs from its owner."""
+
+    BUSY = auto()
+    """It has work or I/O in flight, so its keeper polls."""
+    WAITING = auto()
+    """A member is away or out of date, but only an event or the next label heartbeat can give the keeper work."""
+    QUIET = auto()
+    """The keeper has no work, and all members answer and are up to date. Only such a mirror can become idle."""
 
 
 @dataclass(kw_only=True)
@@ -101,12 +113,12 @@ class MirrorKeeper:
         slots = len(members.legs(label))
         self.device.assemble(disks, slots, label.data_bytes, differences.suspect_of(label), self.near(label))
 
-    def guard(self, *, pulse: bool = False) -> None:
-        """With `pulse`, it writes the label in any case. LostRace: the handle has ended, and `abandon` is due."""
+    def guard(self, *, heartbeat: bool = False) -> None:
+        """`heartbeat` writes the label in any case. LostRace: the handle has ended, and `abandon` is due."""
         handle = self.handle
         with self.proposing:
             label, now_s = handle.proposed, handle.ports.clock()
-            has_rested, self._guarded = self._guarded is not None, None
+            was_unpolled, self._guarded = self._guarded is not None, None
             legs = self.device.legs(members.legs(label))
             broken = {wwid for wwid, each in legs.items() if each in (FAILED, CUT)}
             complete = members.having(label, COMPLETE)
@@ -116,7 +128,7 @@ class MirrorKeeper:
                 raise self._lose("md refuses all writes, because a copy has met an unreadable block")
             if complete - broken - handle.failing:  # no write need find out
                 broken |= handle.failing.intersection(legs)
-            wanted = self._note_late(label, legs.keys() - broken, now_s, at_once=has_rested)
+            wanted = self._note_late(label, legs.keys() - broken, now_s, at_once=was_unpolled)
             dropped = self.dropping = broken | self._late
             self._hold_last_leg(complete - dropped)
             synced = {wwid for wwid in members.having(label, COPYING) if legs.get(wwid) is SYNCED} - dropped
@@ -125,12 +137,12 @@ class MirrorKeeper:
             if wanted.annex.unverified and members.is_whole(wanted):
                 wanted = members.noted(wanted, unverified=())
             wanted = retries.reviewed(wanted, handle.ports.unix_s())
-            settled = wanted is label and label is handle.label
-            if settled:
+            is_committed = wanted is label and label is handle.label
+            if is_committed:
                 wanted = members.next_change(label, handle.current, legs) if self.device.assembled() else label
             is_behind = not all(map(handle.is_writing, handle.behind()))
-            due = pulse or now_s - self._committed_s >= (RETRY_S if is_behind else PULSE_S)
-            if due or not settled or wanted is not label:
+            due = heartbeat or now_s - self._committed_s >= (RETRY_S if is_behind else LABEL_HEARTBEAT_S)
+            if due or not is_committed or wanted is not label:
                 self._commit(wanted, holding=bool(broken) or handle.drops_a_leg(wanted))
             used = members.having(handle.proposed, COMPLETE) | members.staying(handle.proposed, COPYING)
             if not members.having(handle.proposed, COMPLETE):
@@ -140,16 +152,19 @@ class MirrorKeeper:
                 self._guarded = handle.proposed
 
     @property
-    def is_calm(self) -> bool:
-        """Until the next pulse, only a change of the devices gives `guard` work. A member that is still writing the
-        label is no reason to poll. Any thread may ask."""
+    def activity(self) -> Activity:
+        """Covers the work of `guard`. A member that is still writing the label is no reason to poll. Any thread may
+        ask."""
         handle, label = self.handle, self._guarded
         if label is None or label is not handle.proposed or handle.lost or label.joining or label.leaving:
-            return False
+            return Activity.BUSY
         complete = members.having(label, COMPLETE)
         behind = set(filterfalse(handle.is_writing, handle.answering - handle.current))
         returning = behind | (handle.current & (members.legs(label) - complete - self._returns.queued))
-        return not (returning or complete & handle.failing)
+        if returning or complete & handle.failing:
+            return Activity.BUSY
+        is_healthy = members.is_whole(label) and len(handle.answering) == len(label.wwids)
+        return Activity.QUIET if is_healthy else Activity.WAITING
 
     @property
     def awaits_a_label(self) -> bool:

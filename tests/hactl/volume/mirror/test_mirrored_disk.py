@@ -13,7 +13,7 @@ import pytest
 from fencing.mirror.quorum import MirrorHandle, NoMajority
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror.disk import MirroredDisk
-from hactl.volume.storage.mirror.keeper import MirrorKeeper
+from hactl.volume.storage.mirror.keeper import Activity, MirrorKeeper
 from tests.hactl.volume.test_storage import MIRROR
 
 
@@ -109,10 +109,10 @@ def test_a_new_owner_is_guarded_once_its_clients_have_had_time_to_resume(disk, m
     for name in ("_floor", "_hold", "_own"):
         monkeypatch.setattr(MirroredDisk, name, Mock())
     disk.acquire()
-    disk.guard(keeper, pulse=False, is_idle=False)
+    disk.guard(keeper, heartbeat=False, is_idle=False)
     keeper.guard.assert_not_called()
     now_s += 0.5
-    disk.guard(keeper, pulse=False, is_idle=False)
+    disk.guard(keeper, heartbeat=False, is_idle=False)
     keeper.guard.assert_called_once()
 
 
@@ -123,13 +123,14 @@ def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
     assert disk.device.admitted.wait(30)
 
 
-@pytest.mark.parametrize(("is_idle", "commits", "stays_calm"), [(True, 1, True), (False, 1, False), (True, 2, False)])
-def test_only_the_pulse_of_an_idle_mirror_needs_no_look_at_its_copies(disk, is_idle, commits, stays_calm):
-    keeper = disk._keeper = Mock(is_calm=True, **{"rescue.found": (), "handle.proposed": SimpleNamespace(seq=7)})
-    keeper.guard = lambda pulse: setattr(keeper.handle, "proposed", SimpleNamespace(seq=7 + commits))
+@pytest.mark.parametrize(("is_idle", "commits", "is_busy"), [(True, 1, False), (False, 1, True), (True, 2, True)])
+def test_only_the_heartbeat_of_an_idle_mirror_needs_no_look_at_its_copies(disk, is_idle, commits, is_busy):
+    keeper = disk._keeper = Mock(activity=Activity.QUIET, **{"rescue.found": ()})
+    keeper.handle.proposed = SimpleNamespace(seq=7)
+    keeper.guard = lambda heartbeat: setattr(keeper.handle, "proposed", SimpleNamespace(seq=7 + commits))
     disk._comparisons, disk._tended = Mock(is_idle=True), keeper.handle.proposed
-    disk.guard(keeper, pulse=True, is_idle=is_idle)
-    assert disk.is_calm is stays_calm
+    disk.guard(keeper, heartbeat=True, is_idle=is_idle)
+    assert disk.activity is (Activity.BUSY if is_busy else Activity.QUIET)
 
 
 def test_a_member_that_is_still_writing_the_label_causes_no_polling():
@@ -139,6 +140,8 @@ def test_a_member_that_is_still_writing_the_label_causes_no_polling():
     handle._results = dict.fromkeys(others, label)
     unused = dict.fromkeys(("disk", "proposing", "abort", "hold_reads", "writes_ended"), Mock())
     keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, **unused)
-    assert not keeper.is_calm and not keeper.awaits_a_label
+    assert keeper.activity is Activity.BUSY and not keeper.awaits_a_label
     handle._writing.add(late)
-    assert keeper.is_calm and keeper.awaits_a_label
+    assert keeper.activity is Activity.QUIET and keeper.awaits_a_label
+    handle.answering = frozenset(others)
+    assert keeper.activity is Activity.WAITING
