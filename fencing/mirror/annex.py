@@ -1,7 +1,7 @@
 """What the owner of a mirror records behind the label. Pure.
 
-Releases up to 0.3.0 neither read nor keep the annex, so it needs no new label format. It therefore holds only what the
-mirror can do without: with an empty annex, the mirror behaves as it does in those releases.
+The annex holds only what the mirror can do without, so a new field needs no new label format. A label that was stored
+by a release up to 0.3.0 has no annex, and counts as having an empty one.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Annex:
     """While the legs differ: the leg that is not read, and the reason."""
     compare_from: int = 1
     """A comparison is due from this byte on. 0 means that none is. Releases up to 0.4.0 did not verify their copies
-    and drop this field, so its default makes the next owner compare everything."""
+    and did not store this field, so its default makes the next owner compare everything."""
     returned_unix_s: Mapping[str, int] = field(default_factory=dict)
     """When each leg came back without proof of its continuity, since the legs were last known to be equal."""
     unverified: tuple[tuple[int, int], ...] = ()

@@ -33,7 +33,7 @@ complete legs than it found, and by Q2 the same holds for the next one.
 
 Shared votes. While n replaces b beside a and w, a majority is {a, w} or any three members. Each of these contains a
 majority of {a, b, w} and one of {a, n, w}, and meets any three members. So the first sentence of the proof holds for
-the three changes that may follow or precede a shared vote, and for an older release, which demands three members.
+the three changes that may follow or precede a shared vote.
 
 Late writes. A write that failed or was aborted may still land, but only on a leg that is no longer complete (Q3). md
 marked its chunk on the complete legs before it sent the write, and keeps the mark while the leg is out. By Q8 the write

@@ -73,5 +73,4 @@ class Shield:
 
     @property
     def _name(self) -> str:
-        """After a downgrade, 0.4.0 removes it with the data device, because the name begins with that one's."""
         return f"{self._array.name}-data-shield"

@@ -10,7 +10,7 @@ from enum import Enum
 from typing import NamedTuple
 
 BITMAP_BYTES = 32 << 10
-"""The room for a small bitmap, which is the only kind that older releases know."""
+"""The room for a small bitmap."""
 LARGE_BITMAP_BYTES = 992 << 10
 BLOCK_BYTES = 4096
 CLEAR_S = 12
@@ -19,8 +19,7 @@ of two snapshots show no restore if they are less than two label heartbeats apar
 NEVER_S = 2_000_000
 """With this interval, md clears no bit."""
 MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(BLOCK_BYTES, b"\0")
-"""Replaces the header of the small bitmap on a leg that has a large one. An older release finds no valid bitmap there,
-so it copies everything. It also overwrites this block, which invalidates the large bitmap."""
+"""Replaces the header of the small bitmap on a leg that has a large one. The large bitmap counts only beside it."""
 _HEADER_BYTES = 256
 # magic, version, UUID, two counts of events, sectors, state, bytes for each bit, seconds between two clearings
 _HEADER = struct.Struct("<4sI16sQQQIII")

@@ -30,10 +30,6 @@ def test_the_annex_is_read_wherever_the_label_ends():
         assert labels.decode(copy[: labels.bytes_needed(copy[:4096])]).annex == ANNEX
 
 
-def test_an_older_release_finds_the_same_label():
-    assert labels.encode(LABEL)[:END] == labels.encode(PLAIN)[:END] and LABEL.format == 6
-
-
 def test_a_damaged_annex_or_that_of_another_label_is_empty():
     copy = labels.encode(LABEL)
     damaged = [copy[:at] + bytes([copy[at] ^ 1]) + copy[at + 1 :] for at in range(END, len(copy.rstrip(b"\0")))]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from fs.mount.mirror import _array
-from fs.mount.mirror.model import BITMAP_BYTES, MOVED, Bitmap, Marks, leg_order, may_start_copy, progress, ranges
+from fs.mount.mirror.model import BITMAP_BYTES, Bitmap, Marks, leg_order, may_start_copy, progress, ranges
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
@@ -26,11 +26,6 @@ def test_a_bitmap_covers_any_size_and_an_unknown_one_means_everything(
 def test_a_chunk_has_4_mib_up_to_30_tib_and_a_small_mirror_keeps_the_small_bitmap() -> None:
     assert {Bitmap.best_for(size).chunk_bytes for size in (1 << 30, 1 << 40, 8 << 40, 30 << 40)} == {4 << 20}
     assert Bitmap.best_for(1016 << 30).room == BITMAP_BYTES < Bitmap.best_for((1016 << 30) + 4096).room
-
-
-def test_a_release_that_knows_only_the_small_bitmap_copies_everything_after_it_has_moved() -> None:
-    small = Bitmap(8 << 40)
-    assert small.decode(MOVED + small.encode(0)[len(MOVED) :]) == small.everything
 
 
 def test_a_converted_bitmap_marks_the_same_bytes() -> None:

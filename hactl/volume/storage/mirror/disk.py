@@ -263,7 +263,7 @@ class MirroredDisk(FencedDisk):
         POOL.submit(self.device.admit_first_writes, FIRST_WRITE_S)
 
     def _limit_dirty_pages(self, keeper: MirrorKeeper) -> None:
-        """An earlier release may have assembled the mirror, and its first local disk may join while it is served."""
+        """The mirror's first local disk may join while it is served."""
         if self._limited is not keeper and any(map(is_local, keeper.handle.proposed.wwids)) and self.device.assembled():
             self.device.limit_dirty_pages()
             self._limited = keeper
