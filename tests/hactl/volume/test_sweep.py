@@ -14,7 +14,7 @@ from fencing.label import Disk
 from fs.health.faults import ServiceCheck
 from fs.mount.mirror import _watch
 from fs.mount.mirror._watch import DeviceWatch
-from hactl.background import Background
+from hactl.background import Background, JobOwner
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
@@ -78,6 +78,7 @@ class Mirror(FakeService):
         self.volume = LocalVolume(
             node=node,
             label=label,
+            jobs=JobOwner(node.background),
             storage=Mock(disk=disk, **{"luns.devices": {"a": f"/dev/{folder.name}"}}),
             changes=Mock(start_next_step=AsyncMock()),
             runtime=runtime,
@@ -118,7 +119,7 @@ class Node:
             background=Background(),
             idle_elsewhere=lambda: self.idle,
             devices=dict.fromkeys(WHOLE.wwids, ""),
-            all_read_labels=Mock(),
+            other_releases=dict,
             other_links=Mock(),
             **unused,
         )
@@ -164,6 +165,7 @@ def play(tmp_path, monkeypatch):
             for made in node.mirrors:
                 made.answers.set()
                 node.sweep.remove(made.volume)
+                made.volume.jobs.close()
                 os.close(made.reader)
                 os.close(made.writer)
 
