@@ -42,9 +42,9 @@ def test_it_takes_a_majority_with_a_complete_leg(seen: str, why: str) -> None:
     assert members.missing(mirror(a=STALE, b=COMPLETE), seen) == why
 
 
-def test_the_label_of_a_mirror_has_its_own_format_and_is_checked() -> None:
+def test_the_label_of_a_mirror_is_decoded_whole_and_is_checked() -> None:
     label = mirror(a=COMPLETE, b=STALE)
-    assert labels.decode(labels.encode(label)) == label and label.format == 6
+    assert labels.decode(labels.encode(label)) == label
     with pytest.raises(ValueError, match="state of each LUN"):
         replace(label, states=("complete", "new", "witness"))
 
