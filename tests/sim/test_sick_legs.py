@@ -2,6 +2,7 @@
 
 import copy
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -216,6 +217,52 @@ def test_a_block_that_both_legs_have_lost_is_not_replaced_by_the_old_data_of_a_t
     assert world.run(15, until=["skip"]) and world.counts["blocks skipped"] == 1
     assert read(world, 3) is None
     assert all(world.arrays[leg].has(world.checker.acknowledged) for leg in "ab")
+
+
+def run_until(world, condition):
+    until_s = world.now_s + 60
+    while not condition():
+        assert world.now_s < until_s
+        world.run(0.02)
+
+
+def replace_slowly(world, old):
+    """Starts a replacement whose copy takes several seconds, and returns md."""
+    owner, world.writing, world.reading = world.owner(), False, False
+    order(world, partial(owner.keeper.update, lambda label: replace(label, copy_mb_s=4)))
+    owner.order(partial(world._replace, owner, old))
+    run_until(world, lambda: "new3" in owner.kernel.md.members)
+    return owner.kernel.md
+
+
+def lose_a_block_while_hactld_hangs(world, chunk):
+    """md counts the new leg as in sync, so it drops leg a unless it can read the block there."""
+    owner = world.owner()
+    assert "a" in complete(world) and {each.leg.wwid for each in owner.kernel.md.sources()} == {"a", "new3"}
+    owner.frozen_s, world.arrays["a"].unreadable = world.now_s + 30, {chunk}
+    assert [each for each in (chunk, *CHUNKS) if read(world, each) is None] == []
+    assert not owner.kernel.md.members["a"].faulty
+    world.heal()
+
+
+def test_a_copy_that_md_has_finished_can_repair_the_only_complete_leg_while_hactld_hangs(world):
+    md = replace_slowly(world, "b")
+    run_until(world, lambda: md.members["new3"].offset > 10 * CHUNK_BYTES)
+    assert md.members["new3"].leg.hidden
+    md.fail(md.members["b"])
+    world.down[None, "b"] = world.now_s + 30
+    assert world.run(15, until=["end of a copy"]) and complete(world) == {"a"}
+    lose_a_block_while_hactld_hangs(world, 10)
+
+
+def test_a_leg_that_returns_as_a_copy_ends_does_not_make_that_copy_unreadable(world, monkeypatch):
+    miss_a_write(world, 3)
+    legs = world.owner().kernel.md.members
+    returns = world.owner().keeper._returns
+    monkeypatch.setattr(returns, "writes_ended", lambda wwid: wwid != "b" or ("new3" in legs and legs["new3"].in_sync))
+    replace_slowly(world, "a")
+    run_until(world, lambda: "b" in legs and legs["b"].leg.hidden)
+    lose_a_block_while_hactld_hangs(world, 3)
 
 
 @pytest.mark.xfail(strict=True, reason="md drops a leg at each read, and a comparison never reaches the block")

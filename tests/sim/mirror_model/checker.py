@@ -99,6 +99,11 @@ class Checker:
             self.world.counts["restores that no disk shows"] += 1
             self.acknowledged = {chunk: self.acknowledged[chunk] & arrays[wwid].chunks[chunk] for chunk in CHUNKS}
 
+    def hiding(self, md):
+        """Few seeds have a client read a bad block just then, so this judges the state that would fail its reads."""
+        hidden = [member.leg.wwid for member in md.sources() if any(md.is_hidden(member, chunk) for chunk in CHUNKS)]
+        assert not hidden, f"md counts {hidden} as in sync, but cannot read it"
+
     def resynchronized(self, node, legs):
         """md now reads any of these legs, so the complete ones must be equal wherever they can be read."""
         complete = members.having(node.recorded, COMPLETE)

@@ -58,6 +58,7 @@ class Layers:
         while any(leg.in_flight) or (leg.has_failed and not leg.is_cut):
             self.world.sleep(0.05)
         leg.hidden = range(sector << 9, (sector + sectors) << 9)
+        self.world.checker.hiding(self.node.kernel.md)
 
     def reveal(self, wwid):
         if self.legs[wwid].hidden:

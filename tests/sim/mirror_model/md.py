@@ -205,9 +205,9 @@ class Md:
         return members[0] if members else None
 
     def _read(self, member, chunk):
-        return None if self._is_hidden(member, chunk) else self.layers.read(member.leg, chunk)
+        return None if self.is_hidden(member, chunk) else self.layers.read(member.leg, chunk)
 
-    def _is_hidden(self, member, chunk):
+    def is_hidden(self, member, chunk):
         return DATA_OFFSET + chunk * CHUNK_BYTES in member.leg.hidden
 
     def _fix_read_error(self, member, chunk):
@@ -226,7 +226,7 @@ class Md:
                 between = [other for other in self.targets() if 0 < distance(other) < distance(source)]
                 self._write([member], lambda array: array.write(chunk, content))
                 for other in between:
-                    if self._is_hidden(other, chunk):
+                    if self.is_hidden(other, chunk):
                         self.fail(other)
             if content is None or self._read(member, chunk) is None:
                 self.fail(member)
@@ -300,6 +300,9 @@ class Md:
         for member in targets:
             member.in_sync = True
         self.sync_max = None
-        if not targets:
+        if targets:
+            self.world.checker.hiding(self)
+            self.world.reach("end of a copy")
+        else:
             self.resync_start = None
             self.world.checker.resynchronized(self.layers.node, [member.leg for member in self.sources()])

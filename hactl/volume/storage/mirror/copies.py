@@ -8,6 +8,10 @@ Reading ahead keeps md away from bad sectors, at which Linux 7 fails all later w
 
 md clears the bitmap behind itself, whether or not a window has been verified. The label therefore names a window
 BEFORE md gets it, and the next copy repeats what the label names.
+
+A target that md has finished counts as in sync, even if hactld hangs before it can confirm that. md then drops a
+complete leg for a read error that it cannot repair from the target. So md gets the last block only after all others
+are verified and no longer hidden, and the copy cannot begin again after that.
 """
 
 from __future__ import annotations
@@ -76,13 +80,23 @@ class VerifiedCopy:
     _running_s: float = 0.0
     _allowed: int = 0
     _announced: int = 0
+    _hidden: Extent | None = None
     _searched: int = 0
     _windows: deque[CopyWindow] = field(default_factory=deque)
     _reading: Reading | None = None
 
     @property
+    def is_ending(self) -> bool:
+        """md has got the last block, and may count the targets as in sync at any moment."""
+        return self._allowed == self.marks.bitmap.size
+
+    @property
     def is_verified(self) -> bool:
-        return self._allowed == self.marks.bitmap.size and not self._windows
+        return self.is_ending and not self._windows
+
+    @property
+    def _lacks_only_the_last_block(self) -> bool:
+        return self._allowed == self.marks.bitmap.size - BLOCK_BYTES and not self._windows
 
     def progress(self, now_s: float) -> CopyProgress:
         verified = self._windows[0].start if self._windows else self._allowed
@@ -99,10 +113,12 @@ class VerifiedCopy:
             raise CopyFailed("md has stopped")
         copied = size if in_sync else min(copier.position(), size - BLOCK_BYTES)
         self._verify(sources, copied)
+        if self._lacks_only_the_last_block:
+            self._hide((self._allowed, size))
         self._collect_reading()
         if not self._windows and copied >= self._allowed and self.rescue.copy_as_zeros(sources, self._allowed):
             self._allowed += BLOCK_BYTES
-        copier.allow(None if self._allowed == size else self._allowed)
+        copier.allow(None if self.is_ending else self._allowed)
         is_ahead = len(self._windows) == _WINDOWS_MAX or sum(each.end > copied for each in self._windows) > 1
         if self._reading is None and not is_ahead:
             self._read([*sources.values()], min(window, max(size // _PARTS_MIN, _PART_BYTES)))
@@ -153,8 +169,7 @@ class VerifiedCopy:
     def _read(self, disks: Sequence[str], window: int) -> None:
         """md keeps the last block until all else is verified, because it would read from a leg that it has finished."""
         size, found = self.marks.bitmap.size, self.rescue.found
-        is_last = self._allowed == size - BLOCK_BYTES and not self._windows
-        start, end = self._allowed, min([size if is_last else size - BLOCK_BYTES, *found])
+        start, end = self._allowed, min([size if self._lacks_only_the_last_block else size - BLOCK_BYTES, *found])
         if start < end:
             if start >= self._announced:
                 self._announce(start, window)
@@ -172,6 +187,11 @@ class VerifiedCopy:
         end = self.marks.end_of(start, _ANNOUNCED_WINDOWS * window, _EXTENTS_MAX)
         unverified = self._windows[0].start if self._windows else start, end
         self.announce(tuple(self.marks.extents(*unverified)))
-        for wwid, disk in self.targets.items():
-            self.device.copier.hide(wwid, disk, unverified)
+        self._hide(unverified)
         self._announced = end
+
+    def _hide(self, unverified: Extent) -> None:
+        if unverified != self._hidden:
+            for wwid, disk in self.targets.items():
+                self.device.copier.hide(wwid, disk, unverified)
+            self._hidden = unverified

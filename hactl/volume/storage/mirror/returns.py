@@ -113,6 +113,8 @@ class LegReturns:
                 self._miscopied -= copy.targets.keys()
 
     def _bring_back(self, label: Label, attached: Collection[str]) -> None:
+        if self._copy and self._copy.is_ending:  # Another leg would make it begin again.
+            return
         handle, now_s = self.handle, self.handle.ports.clock()
         missing = members.staying(label, STALE, COPYING, BLANK) - handle.failing - set(attached)
         self._awaited_seq = {wwid: seq for wwid, seq in self._awaited_seq.items() if wwid in missing}
