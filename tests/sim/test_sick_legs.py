@@ -51,6 +51,17 @@ def order(world, work):
     world.run(8)
 
 
+def test_a_new_owner_writes_its_second_label_soon_but_not_while_clients_wait(world):
+    (successor := next(node for node in world.nodes if not node.owns)).take()
+    run_until(world, lambda: successor.serving)
+    first = successor.keeper.handle.label
+    successor.order(partial(successor.keeper.guard, heartbeat=True))
+    world.run(0.25)
+    assert successor.keeper.handle.proposed is first and successor.keeper.activity is Activity.BUSY
+    world.run(0.75)
+    assert successor.keeper.handle.label.seq > first.seq
+
+
 @pytest.mark.parametrize(
     ("sickness", "reason"), [("hung", "no answer for 5 s"), ("slow", "slower than leg a"), ("failing", "write errors")]
 )

@@ -59,10 +59,6 @@ def device_of(label: Label) -> MirrorDevice:
     return MirrorDevice(label.volume_uuid, RECORDS_OFFSET, LABEL_AREA_END)
 
 
-FIRST_GUARD_S = 0.3
-"""A new owner's first guard writes a label, for which the assembly and the returning clients would have to wait."""
-
-
 @dataclass(kw_only=True)
 class MirroredDisk(FencedDisk):
     """`known`: the newest label that this node has seen. `listed`: WWID -> device. `site`: this node's domain."""
@@ -82,7 +78,6 @@ class MirroredDisk(FencedDisk):
     wake_keeper: Callable[[], None] = lambda: None
     """It runs on the event loop."""
     _is_guarding: bool = False
-    _guard_from_s: float = 0.0
     _recorded: Held | None = None
     _tended: Label | None = None
     _keeper: MirrorKeeper | None = None
@@ -214,7 +209,6 @@ class MirroredDisk(FencedDisk):
             self.known(), self._ports, floor=self._floor(), intent=self._intend, settle=self._settle
         )
         self._hold(handle)
-        self._guard_from_s = self.clock.monotonic_s() + FIRST_GUARD_S
         self._own(handle)
         return handle.timings
 
@@ -374,8 +368,6 @@ class MirroredDisk(FencedDisk):
 
     def guard(self, keeper: MirrorKeeper, *, heartbeat: bool, is_idle: bool) -> None:
         """A mere label heartbeat gives `resync_legs` no work on an idle mirror."""
-        if self.clock.monotonic_s() < self._guard_from_s:  # The mirror is still busy, so this is repeated.
-            return
         before, self._is_guarding = keeper.handle.proposed, True
         try:
             keeper.guard(heartbeat=heartbeat)

@@ -34,6 +34,9 @@ _log = logging.getLogger(__name__)
 WORKING, SYNCED, FAILED, CUT = LegCondition
 LABEL_HEARTBEAT_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
+FIRST_HEARTBEAT_S = 0.5
+"""A new owner's second label exposes a leg that is restored to before the takeover. It waits for this long, because
+the assembly and the returning clients would have to wait for it."""
 RETRY_S = 1.0
 SILENT_S = 10.0
 """How long a leg may keep its return waiting before the status says why."""
@@ -83,11 +86,13 @@ class MirrorKeeper:
     _guarded: Label | None = None
     """The label of the last `guard`, if that found exactly its complete legs working and idle."""
     _closed: bool = False
-    _committed_s: float = 0.0
+    _committed_s: float = field(init=False)
+    _has_committed: bool = False
     _held_since_s: float | None = None
 
     def __post_init__(self) -> None:
         self._hold_last_leg(members.having(self.handle.proposed, COMPLETE))  # Clients may read before the first guard.
+        self._committed_s = self.handle.ports.clock() - LABEL_HEARTBEAT_S + FIRST_HEARTBEAT_S
         self.rescue = Rescue(self.device.bad_blocks)
         self._returns = LegReturns(
             handle=self.handle,
@@ -114,7 +119,7 @@ class MirrorKeeper:
         self.device.assemble(disks, slots, label.data_bytes, differences.suspect_of(label), self.near(label))
 
     def guard(self, *, heartbeat: bool = False) -> None:
-        """`heartbeat` writes the label in any case. LostRace: the handle has ended, and `abandon` is due."""
+        """`heartbeat` asks for a label now. LostRace: the handle has ended, and `abandon` is due."""
         handle = self.handle
         with self.proposing:
             label, now_s = handle.proposed, handle.ports.clock()
@@ -141,7 +146,8 @@ class MirrorKeeper:
             if is_committed:
                 wanted = members.next_change(label, handle.current, legs) if self.device.assembled() else label
             is_behind = not all(map(handle.is_writing, handle.behind()))
-            due = heartbeat or now_s - self._committed_s >= (RETRY_S if is_behind else LABEL_HEARTBEAT_S)
+            is_overdue = now_s - self._committed_s >= (RETRY_S if is_behind else LABEL_HEARTBEAT_S)
+            due = is_overdue or (heartbeat and self._has_committed)
             if due or not is_committed or wanted is not label:
                 self._commit(wanted, holding=bool(broken) or handle.drops_a_leg(wanted))
             used = members.having(handle.proposed, COMPLETE) | members.staying(handle.proposed, COPYING)
@@ -161,7 +167,7 @@ class MirrorKeeper:
         complete = members.having(label, COMPLETE)
         behind = set(filterfalse(handle.is_writing, handle.answering - handle.current))
         returning = behind | (handle.current & (members.legs(label) - complete - self._returns.queued))
-        if returning or complete & handle.failing:
+        if returning or complete & handle.failing or not self._has_committed:
             return Activity.BUSY
         is_healthy = members.is_whole(label) and len(handle.answering) == len(label.wwids)
         return Activity.QUIET if is_healthy else Activity.WAITING
@@ -248,7 +254,7 @@ class MirrorKeeper:
                 raise self._lose(error.what) from error
             raise
         # The pause counts from the end, because a leg can return only between two commits.
-        self._committed_s, self._held_since_s = self.handle.ports.clock(), None
+        self._committed_s, self._held_since_s, self._has_committed = self.handle.ports.clock(), None, True
         silent = self.handle.behind()
         self._labelled_s = {wwid: self._labelled_s.get(wwid, now_s) for wwid in silent}
 

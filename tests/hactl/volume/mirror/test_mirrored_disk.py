@@ -60,9 +60,8 @@ class Node:
 @pytest.fixture
 def disk():
     async def make(node):
-        unused = dict.fromkeys(("find", "identity", "records", "machine", "known", "listed", "open"))
-        clock = SimpleNamespace(monotonic_s=float)
-        return MirroredDisk(volume="v1", site="", device=node, clock=clock, _keeper=node, **unused)
+        unused = dict.fromkeys(("find", "identity", "records", "machine", "clock", "known", "listed", "open"))
+        return MirroredDisk(volume="v1", site="", device=node, _keeper=node, **unused)
 
     return asyncio.run(make(Node()))
 
@@ -95,25 +94,12 @@ def test_snapshots_are_outdated_before_md_stops(disk, step, stop):
 def test_the_marks_are_kept_if_the_closing_labels_fail(caplog, answering, commits, why):
     label, device = replace(MIRROR, states=("complete", "complete", "witness")), Mock()
     handle = Mock(proposed=label, answering=label.wwids[:answering], refusing=frozenset(), lost=None, takers=set)
+    handle.ports.clock = float
     handle.commit.side_effect = NoMajority("no answer", device=label.volume)
     unused = dict.fromkeys(("disk", "abort", "hold_reads", "writes_ended"), Mock())
     MirrorKeeper(handle=handle, device=device, proposing=threading.Lock(), **unused).outdate_snapshots()
     assert handle.commit.call_count == commits and f"its closing labels are unconfirmed: {why}" in caplog.text
     device.copier.freeze_marks.assert_called_once_with(set(label.wwids[:2]))
-
-
-def test_a_new_owner_is_guarded_once_its_clients_have_had_time_to_resume(disk, monkeypatch):
-    now_s, keeper = 100.0, Mock()
-    disk.clock, disk.known = SimpleNamespace(monotonic_s=lambda: now_s), Mock()
-    monkeypatch.setattr(MirrorHandle, "acquire", Mock())
-    for name in ("_floor", "_hold", "_own"):
-        monkeypatch.setattr(MirroredDisk, name, Mock())
-    disk.acquire()
-    disk.guard(keeper, heartbeat=False, is_idle=False)
-    keeper.guard.assert_not_called()
-    now_s += 0.5
-    disk.guard(keeper, heartbeat=False, is_idle=False)
-    keeper.guard.assert_called_once()
 
 
 def test_the_first_write_does_not_wait_for_the_periodic_guard(disk):
@@ -136,10 +122,10 @@ def test_only_the_heartbeat_of_an_idle_mirror_needs_no_look_at_its_copies(disk, 
 def test_a_member_that_is_still_writing_the_label_causes_no_polling():
     label = replace(MIRROR, states=("complete", "complete", "witness"))
     late, *others = label.wwids
-    handle = MirrorHandle(key=Mock(), ports=Mock(), proposed=label, answering=frozenset(label.wwids))
+    handle = MirrorHandle(key=Mock(), ports=Mock(clock=float), proposed=label, answering=frozenset(label.wwids))
     handle._results = dict.fromkeys(others, label)
     unused = dict.fromkeys(("disk", "proposing", "abort", "hold_reads", "writes_ended"), Mock())
-    keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, **unused)
+    keeper = MirrorKeeper(handle=handle, device=Mock(), _guarded=label, _has_committed=True, **unused)
     assert keeper.activity is Activity.BUSY and not keeper.awaits_a_label
     handle._writing.add(late)
     assert keeper.activity is Activity.QUIET and keeper.awaits_a_label
