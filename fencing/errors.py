@@ -115,7 +115,7 @@ class OutcomeUnknown(PortError):
     DEFAULT_ACTION = "read the reservation back before any other command"
 
 
-class InvalidResponse(PortError):
+class Garbled(PortError):
     """The device answered with bytes that mean nothing. Nothing may be concluded from them."""
 
     DEFAULT_ACTION = "do not use this device for shared volumes; report this response to its vendor"

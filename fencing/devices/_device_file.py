@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from fencing.errors import InvalidResponse, NotDelivered, OutcomeUnknown, PortError, Refused
+from fencing.errors import Garbled, NotDelivered, OutcomeUnknown, PortError, Refused
 from fencing.model import Capabilities
 
 NEVER_SENT = frozenset((errno.ENODEV, errno.ENXIO, errno.EBADF, errno.ENOTTY, errno.EPERM, errno.EACCES))
@@ -80,11 +80,11 @@ class DeviceFile:
             generation=self.generation,
         )
 
-    def invalid(self, what: str) -> InvalidResponse:
-        return InvalidResponse(what, device=self.device, operation="read", generation=self.generation)
+    def invalid(self, what: str) -> Garbled:
+        return Garbled(what, device=self.device, operation="read", generation=self.generation)
 
     def parse(self, parse: Callable[[A], T], answer: A) -> T:
-        """`parse(answer)`; its ValueError becomes InvalidResponse."""
+        """`parse(answer)`; its ValueError becomes Garbled."""
         try:
             return parse(answer)
         except ValueError as error:

@@ -18,6 +18,7 @@ from fencing import (
     Lost,
     LostRace,
     NoEffect,
+    PortError,
     Released,
     Timing,
     acquire,
@@ -29,7 +30,6 @@ from fencing import (
     verify,
 )
 from fencing._format import relabel_volume
-from fencing.errors import InvalidResponse
 from fencing.testing.fake import FakeLogicalUnit, seed_label
 from fencing.testing.faulty import Fault
 from fs import FsError, OutcomeUnknown, VolumeSpec
@@ -125,7 +125,7 @@ def test_a_device_is_checked(nodes):
 
 
 def test_the_documented_names_of_errors_catch_them():
-    assert (Garbled, OutcomeUnknown) == (InvalidResponse, NotConfirmed)
+    assert issubclass(Garbled, PortError) and OutcomeUnknown is NotConfirmed
     assert issubclass(OutcomeUnknown, FsError)
 
 

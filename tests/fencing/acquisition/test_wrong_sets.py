@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from fencing.acquisition.spread import in_turn, worst
-from fencing.errors import FencingError, ForeignOwner, InvalidResponse, LabelError, LabelProblem
+from fencing.errors import FencingError, ForeignOwner, Garbled, LabelError, LabelProblem
 from fencing.label import BLOCK_BYTES, FORMAT, encode
 from fencing.testing.fake import FakeLabels, FakeLogicalUnit, fake_lun, seed_label
 
@@ -113,14 +113,14 @@ def test_a_set_of_which_one_lun_is_used_by_another_cluster_is_refused_whole(trio
 def test_a_lun_that_answers_garbage_stops_it_before_anything_is_changed(trio) -> None:
     class Babbling(type(fake_lun(trio.units[0], b"n2").port)):  # type: ignore[misc]
         def read(self):
-            raise InvalidResponse("a list of 7 bytes", device="naa.1", operation="read")
+            raise Garbled("a list of 7 bytes", device="naa.1", operation="read")
 
     node = trio.nodes[1]
     luns = node.luns()
     luns[1] = replace(luns[1], port=Babbling(trio.units[1], b"n2"))
     node.luns = lambda choose=None: luns  # type: ignore[method-assign]
     before = [unit.fingerprint() for unit in trio.units]
-    with pytest.raises(InvalidResponse):
+    with pytest.raises(Garbled):
         node.acquire()
     assert [unit.fingerprint() for unit in trio.units] == before
     assert node.intents == []

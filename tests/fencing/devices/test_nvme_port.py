@@ -18,7 +18,7 @@ from fencing.devices._nvme import (
     NvmePort,
 )
 from fencing.devices._nvme_host import controllers, host_id
-from fencing.errors import InvalidResponse, NotDelivered, OutcomeUnknown, PortError, Refused
+from fencing.errors import Garbled, NotDelivered, OutcomeUnknown, PortError, Refused
 from fencing.model import OUR_TYPE
 
 CONFLICT = 0x4083
@@ -179,7 +179,7 @@ def test_a_report_that_grows_while_it_is_read_is_read_whole(make: Make) -> None:
 
 @pytest.mark.parametrize("answer", [report(count=0xFFFF), b"\xff" * REPORT_BYTES])
 def test_a_report_without_an_end_is_garbage(make: Make, answer: bytes) -> None:
-    with pytest.raises(InvalidResponse, match="vendor"):
+    with pytest.raises(Garbled, match="vendor"):
         make(*[answer] * 5)[0].read()
 
 
@@ -195,7 +195,7 @@ def test_capabilities_are_asked_of_the_namespace(make: Make) -> None:
     port, kernel = make(report(), bytes(31) + b"\xfe" + bytes(4064))
     assert OUR_TYPE in port.capabilities().types
     assert kernel.requests == [NVME_IOCTL_IO_CMD, NVME_IOCTL_ADMIN_CMD]
-    with pytest.raises(InvalidResponse, match="does not support reservations"):
+    with pytest.raises(Garbled, match="does not support reservations"):
         make(report(), bytes(4096))[0].capabilities()
 
 

@@ -14,7 +14,7 @@ import pytest
 from fencing.devices import _device_mapper, _pathgate, _scsi_paths
 from fencing.devices._disk import _exclusively_open, in_use, path_states, uses_of
 from fencing.devices._scsi_paths import BlockPath, BlockPaths, bring_back, note_key, noted_key, path_names, retire
-from fencing.errors import InvalidResponse, NotDelivered, OutcomeUnknown, is_shortage
+from fencing.errors import Garbled, NotDelivered, OutcomeUnknown, is_shortage
 from fencing.testing.fake import FakeLogicalUnit, FakePort, own
 
 WWID, KEY = "naa.6001405000000000000000000000001", 0x3A79000100000001
@@ -272,7 +272,7 @@ def test_the_gate_keeps_a_path_out_that_cannot_be_registered(
 ) -> None:
     class Broken(FakePort):
         def read(self) -> object:  # type: ignore[override]
-            raise InvalidResponse("noise", device="sdb", operation="read")
+            raise Garbled("noise", device="sdb", operation="read")
 
     monkeypatch.setattr(_scsi_paths, "SgPort", lambda device: Broken(FakeLogicalUnit(), b"b"))
     deleted = deleting(sysfs, monkeypatch)

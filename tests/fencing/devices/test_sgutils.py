@@ -11,7 +11,7 @@ import pytest
 from fencing.devices import scsi
 from fencing.devices._sgpt import TRANSPORT_ERROR
 from fencing.devices._sgutils import ATTENTIONS_MAX, SgPort
-from fencing.errors import InvalidResponse, NotDelivered, OutcomeUnknown, PortError, Refused
+from fencing.errors import Garbled, NotDelivered, OutcomeUnknown, PortError, Refused
 from fencing.model import OUR_TYPE
 
 CONFLICT, ATTENTION = 24, 6
@@ -231,13 +231,13 @@ def test_a_list_that_nearly_fills_the_buffer_is_asked_for_again(port) -> None:
 
 def test_a_list_without_an_end_is_garbage(port) -> None:
     made = port(*[struct.pack(">II", 1, 0x7FFFFFFF)] * 10)
-    with pytest.raises(InvalidResponse, match="longer than can be requested"):
+    with pytest.raises(Garbled, match="longer than can be requested"):
         made.read()
 
 
 @pytest.mark.parametrize("answer", [listed(b"\xff" * 47), listed(registrant(0)), b"\xff" * 4096])
 def test_garbage_is_an_error_of_the_port(port, answer: bytes) -> None:
-    with pytest.raises(InvalidResponse, match="vendor"):
+    with pytest.raises(Garbled, match="vendor"):
         port(*[answer] * 10).read()
 
 
@@ -245,7 +245,7 @@ def test_garbage_is_an_error_of_the_port(port, answer: bytes) -> None:
 def test_success_without_data_is_not_a_device_that_nobody_is_registered_with(
     port, read: Callable[[SgPort], object]
 ) -> None:
-    with pytest.raises(InvalidResponse, match="no data"):
+    with pytest.raises(Garbled, match="no data"):
         read(port(*[b""] * 4))
 
 

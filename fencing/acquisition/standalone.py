@@ -1,4 +1,4 @@
-"""The names of release e040837 that the product itself no longer uses. `fencing` exports them for other programs."""
+"""Takes and gives up reservations for other programs, which may have no label and no successor."""
 
 from __future__ import annotations
 
@@ -9,13 +9,10 @@ from fencing.acquisition import acquire
 from fencing.acquisition.handle import REPEATS_MAX, Handle, update_label, verify
 from fencing.acquisition.ownership import Lost
 from fencing.acquisition.spread import Spread, in_turn
-from fencing.acquisition.timing import Clock, StepTime, Stopwatch
-from fencing.errors import InvalidResponse, NoEffect, PortError
+from fencing.acquisition.timing import Clock, Stopwatch
+from fencing.errors import NoEffect, PortError
 from fencing.model import Identity
 from fencing.port import Lun
-
-Garbled = InvalidResponse
-Timing = StepTime
 
 
 @dataclass(frozen=True, slots=True)
