@@ -115,7 +115,7 @@ def _end(text: str) -> tuple[str, int]:
 
 
 def encode(seen: Seen, reserved_bytes: int = 0) -> bytes:
-    """NFS clients' ends without their last part, so that an older hactl can read it. It ignores `clients`."""
+    """The port of NFS is left out of each row, which saves room."""
     room_bytes = _ROOM_BYTES - reserved_bytes
     kept = sorted(seen.peers)[: PEERS_MAX * room_bytes // _ROOM_BYTES]
     rows = [peer[:2] if peer.served == NFS_PORT else peer for peer in kept]

@@ -12,7 +12,7 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
-from fs.errors import FsError, NotPossible
+from fs.errors import NotPossible
 from fs.kernel import _tools
 from fs.rules.access import Access
 
@@ -44,7 +44,7 @@ class Kerberos:
     def __init__(self, volume: str, clients: tuple[str, ...]) -> None:
         self._volume = volume
         self._clients = clients
-        self._connected = self._started = False
+        self._connected = self._has_module = False
 
     def prepare(self) -> None:
         """Worker thread only. The kernel connects to gssproxy, if there is one, even if no client needs it yet: once a
@@ -66,11 +66,9 @@ class Kerberos:
             what = f"its clients need Kerberos, and gssproxy does not answer: {wrong.strerror}"
             raise NotPossible(self._volume, what, "see `systemctl status gssproxy`") from wrong
         self._connected = True
-        if needed and not self._started:
+        if needed and not self._has_module:
             _tools.load_modules(self._volume, ("rpcsec_gss_krb5",))
-            with contextlib.suppress(FsError):  # The rpc.idmapd of an earlier release would overwrite hactld's replies.
-                _tools.run(self._volume, "systemctl", "stop", "--no-block", f"hactl-idmapd@{self._volume}.service")
-            self._started = True
+            self._has_module = True
 
     def trouble(self) -> str:
         """While the volume is served: why the kernel would wait for gssproxy, or ""."""

@@ -142,15 +142,9 @@ class Nfsd:
         hactld keeps the socket open too, so clients that reconnect while nfsd is stopped wait in its queue. A Linux
         client whose connection is refused waits 3 s before it tries again (`call_connect_status` in
         net/sunrpc/clnt.c). A restarted hactld adds a socket of its own beside the one that nfsd has."""
-        listening = self.listening()
-        if listening and self._listener is not None:
+        if self.listening() and self._listener is not None:
             return
-        try:
-            self._listener = self._listener or self._new_listener()
-        except OSError as error:
-            if listening and error.errno == errno.EADDRINUSE:  # hactl 0.1.0 did not set SO_REUSEPORT.
-                return
-            raise
+        self._listener = self._listener or self._new_listener()
         with ThreadPoolExecutor(1) as thread:
             thread.submit(self._add_confined, self._listener).result()
 

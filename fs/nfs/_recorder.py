@@ -35,14 +35,14 @@ EXPORT_OPTION = "--export="
 VIEWS_OPTION = "--export-with-views="
 """It replaces the other option, so that a release that shows snapshots in another way starts its own recorder."""
 MOUNT_OPTION = "--mount="
-"""It is followed by TYPE:PATH of the file system, and precedes the other option."""
+"""It is followed by TYPE:PATH of the file system, and precedes the other option. The hactld of 0.5.0 omits it."""
 ROOT_OPTION = "--root="
 """It is followed by the number of the NFSv4 root, unless that is 0, and precedes the other options."""
 
 
 def main() -> None:
     arguments = sys.argv[1:]
-    option = arguments.pop() if arguments[-1].startswith((EXPORT_OPTION, VIEWS_OPTION)) else ""
+    option = arguments.pop()
     mounted = arguments.pop().removeprefix(MOUNT_OPTION) if arguments[-1].startswith(MOUNT_OPTION) else ""
     root = int(arguments.pop().removeprefix(ROOT_OPTION)) if arguments[-1].startswith(ROOT_OPTION) else 0
     fstype, _, mount = mounted.partition(":")
@@ -115,7 +115,7 @@ def serve(pipe: int, folder: Folder, keeper: Keeper, nfsd: KernelNfsd, relays: R
     while True:
         if not keeper.unwritten:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
-        folder.wait(min(keeper.wait_s(), nfsd.wait_s()), pipe, *nfsd.channels)
+        folder.wait(min(keeper.wait_s(), nfsd.wait_s()), pipe, nfsd.channel)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         try:
             questions = list(iter(lambda: os.read(pipe, recorded.BYTES_MAX), b""))

@@ -310,7 +310,6 @@ class NfsServer:
 
     def close(self) -> None:
         """Closes the descriptors of this process, while nfsd keeps serving. May be called by any thread."""
-        self.tracker.allow_dormancy(False)  # The next hactld may be of a release that opens all barriers.
         self.governor.stop()
         for part in (self.exports, self._groups, self._owners, self._notices, self.nfs3):
             part.close()

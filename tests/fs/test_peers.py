@@ -57,10 +57,6 @@ def test_what_is_written_is_read_back(some: frozenset[TcpPeer], clients: dict[by
     assert peers.decode(peers.encode(Seen(some, clients))) == Seen(some, clients)
 
 
-def test_an_older_hactl_can_read_the_clients_of_nfs() -> None:
-    assert json.loads(peers.encode(Seen(ONE)))["peers"] == [["10.77.1.21", 840]]
-
-
 def test_what_an_older_hactl_wrote_can_be_read() -> None:
     assert peers.decode(b'{"version": 1, "peers": [["10.77.1.21", 840]]}') == Seen(ONE)
 

@@ -184,7 +184,7 @@ class Governor:
     def _sample(self, counters: NfsCounters | None) -> PoolSample:
         threads = self._server.threads()
         idle, blocked, running = self._threads.states()
-        # Threads that an earlier release started are unknown. A late reply suggests that none of them is free.
+        # Threads are unknown if a full /run has lost their IDs. A late reply suggests that none of them is free.
         unknown = max(0, threads - idle - blocked - running) if self._late and not idle else 0
         memory = {line.split(":")[0]: line.split()[1] for line in _libc.read_text(PROC / "meminfo").splitlines()}
         total, available = int(memory["MemTotal"]) << 10, int(memory["MemAvailable"]) << 10

@@ -50,7 +50,7 @@ class NfsCounters:
 class NfsLoad:
     threads: int
     busy: int | None
-    """None if an earlier release started threads, which are then unknown."""
+    """None if some threads are unknown, because an earlier hactld could not save their IDs."""
     limit: int | None
     waits: NullWaits
     counters: NfsCounters | None

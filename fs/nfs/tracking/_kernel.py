@@ -48,9 +48,8 @@ _LEFT = (errno.ENOENT, errno.ENXIO)
 
 class KernelNfsd:
     def __init__(self, run: str, export: str, *, has_views: bool = False, fstype: str = "", root: int = 0) -> None:
-        """`export` is the path of a single export, quoted for the kernel. It is empty if the hactld of an older release
-        started this process during an upgrade. That hactld answers `nfsd.fh` itself, so there are no barriers.
-        `root` is the number by which file handles name the NFSv4 root."""
+        """`export` is the path of a single export, quoted for the kernel. `root` is the number by which file handles
+        name the NFSv4 root."""
         self._run, self._fstype = run, fstype
         self._root = b"1 \\x" + root.to_bytes(4, sys.byteorder).hex().encode()
         self._entrance = quote(f"{run}/{ENTRANCE}").encode()
@@ -60,7 +59,7 @@ class KernelNfsd:
         self._renewals = Renewals()
         self._export = export.encode()
         self._known: dict[str, ClientInfo] = {}
-        self.channels = [os.open(f"{_CACHE}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)] if export else []
+        self.channel = os.open(f"{_CACHE}/channel", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
         self._opened: dict[bytes, dict[bytes, bytes]] = {}
         """The file system ids, with their paths, for which each domain may have a valid entry. They are its barrier."""
         self._views = ViewPaths(run) if has_views else None
@@ -83,7 +82,7 @@ class KernelNfsd:
         rows = []
         with suppress(FileNotFoundError), open(f"{self._run}/{PATHS}", "rb") as file:
             rows = [line.rpartition(b" ") for line in file.read().splitlines()]
-            if rows and self.channels and self._listener is None:
+            if rows and self._listener is None:
                 self._listener = os.open(f"{os.path.dirname(_CACHE)}/nfsd.export/channel", os.O_WRONLY | os.O_CLOEXEC)
         return {key: path for key, _, path in rows} or {_ROOT: self._export, self._root: self._export}
 
@@ -114,15 +113,13 @@ class KernelNfsd:
         return time.monotonic()
 
     def dormancy_allowed(self) -> bool:
-        return bool(self.channels) and os.access(f"{self._run}/{ALLOWED}", os.F_OK)
+        return os.access(f"{self._run}/{ALLOWED}", os.F_OK)
 
     def reachable(self) -> bool:
-        """Without barriers, nothing would show that clients are back, so they always count as getting through."""
         with suppress(OSError):
             noted_s = os.stat(f"{self._run}/{ADMITTING}").st_mtime
-            if 0 <= time.clock_gettime(time.CLOCK_BOOTTIME) - noted_s < _ADMITTING_S:
-                return True
-        return not self.channels
+            return 0 <= time.clock_gettime(time.CLOCK_BOOTTIME) - noted_s < _ADMITTING_S
+        return False
 
     def clients(self) -> Collection[ClientInfo]:
         found = (self._known.get(entry) or self.info(entry) for entry in os.listdir(f"{self._run}/nfsd/clients"))
@@ -183,7 +180,7 @@ class KernelNfsd:
     def requests(self) -> list[bytes]:
         """Returns the requests for exports. Those for other file systems or for Kerberos domains are refused."""
         found, self._not_linux = [], None
-        while self.channels and (request := os.read(self.channels[0], _LINE_BYTES)):
+        while request := os.read(self.channel, _LINE_BYTES):
             domain, _, key = request.strip().partition(b" ")
             if key not in self._paths:
                 self._paths = self._read_paths()
@@ -252,13 +249,12 @@ class KernelNfsd:
 
     def close_all_barriers(self) -> None:
         self._opened = {}
-        if self.channels:
-            with open(f"{_CACHE}/flush", "wb", buffering=0) as file:
-                file.write(_NEVER + b"\n")
+        with open(f"{_CACHE}/flush", "wb", buffering=0) as file:
+            file.write(_NEVER + b"\n")
 
     def _write(self, *words: bytes) -> bool:
         with Tolerated(*_GONE):  # The domain or the path is gone.
-            os.write(self.channels[0], b" ".join(words) + b"\n")
+            os.write(self.channel, b" ".join(words) + b"\n")
             return True
         return False
 

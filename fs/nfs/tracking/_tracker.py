@@ -33,8 +33,6 @@ from fs.nfs.tracking.recorded import NOBODY, Recorded
 
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0
-_NFSDCLD = "nfsdcld"
-"""The releases up to 8e4190b may have left it running for a volume whose records were not imported yet."""
 
 _log = logging.getLogger(__name__)
 
@@ -64,13 +62,12 @@ class Tracker:
         self._run, self._admitting = run, f"{run}/{ADMITTING}"
         option = _recorder.VIEWS_OPTION if has_views else _recorder.EXPORT_OPTION
         numbered = (f"{_recorder.ROOT_OPTION}{root}",) if root else ()
-        self._options = (*numbered, f"{_recorder.MOUNT_OPTION}{mount}", f"{option}{quote(export)}") if export else ()
+        self._options = (*numbered, f"{_recorder.MOUNT_OPTION}{mount}", f"{option}{quote(export)}")
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
         self.standby = PreloadedProgram(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
         self._child: subprocess.Popen[bytes] | None = None
         self._adopted: int | None = None
-        self._nfsdcld: int | None = None
         self._searched = False
 
     def secure(self) -> None:
@@ -118,8 +115,7 @@ class Tracker:
             return self._child.pid
         self._child = None
         if not self._searched:
-            ours = {name: pid for name, pid in _running(self.name, _NFSDCLD) if self._is_ours(pid)}
-            self._adopted, self._nfsdcld = ours.get(self.name), ours.get(_NFSDCLD)
+            self._adopted = next(filter(self._is_ours, _running(self.name)), None)
             self._searched = True
         if self._adopted is not None and not self._is_ours(self._adopted):
             self._adopted = None
@@ -137,12 +133,12 @@ class Tracker:
                 os.kill(pid, signal.SIGCONT)
 
     def outdated(self) -> bool:
-        """Whether the running process was started by an older release, and so does not answer all of `nfsd.fh`."""
+        """Whether the running process lacks one of the options, as one of 0.5.0 does, which has no relay."""
         pid = self.pid()
         return pid is not None and not self._is_ours(pid, *self._options)
 
     def allow_dormancy(self, allowed: bool) -> None:
-        """Without it, the process puts all dormant clients back on the record. May be called by any thread."""
+        """Without it, the process puts all dormant clients back on the record."""
         if allowed:
             (self._run / ALLOWED).touch()
         else:
@@ -220,23 +216,20 @@ class Tracker:
             schedule(allowed, os.SCHED_OTHER)
 
     def stop(self) -> None:
-        """Returns when the process has ended, because it keeps the disk busy. Also ends an inherited nfsdcld."""
+        """Returns when the process has ended, because it keeps the disk busy."""
         if (pid := self.pid()) is not None:
             terminate(self.volume, self.name, pid)
             self.pid()  # reaps
-        if self._nfsdcld is not None and self._is_ours(self._nfsdcld):
-            terminate(self.volume, _NFSDCLD, self._nfsdcld)
-        self._nfsdcld = None
         (self._run / IDLE_CLIENTS).unlink(missing_ok=True)
 
 
-def _running(*names: str) -> list[tuple[str, int]]:
-    """Name and pid of each process with one of the names. Unlike `cmdline`, `comm` can be read if a process hangs."""
+def _running(name: str) -> list[int]:
+    """The processes with this name. Unlike `cmdline`, `comm` can be read if a process hangs."""
     found = []
     for comm in Path("/proc").glob("[0-9]*/comm"):
         with contextlib.suppress(OSError):
-            if (name := read_text(comm).strip()) in names:
-                found.append((name, int(comm.parent.name)))
+            if read_text(comm).strip() == name:
+                found.append(int(comm.parent.name))
     return found
 
 

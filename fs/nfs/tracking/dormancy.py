@@ -63,7 +63,7 @@ class NfsdPort(Protocol):
 
 
 def address_of(domain: bytes) -> str:
-    """The reverse of `channel.domain`. A domain that an older release created matches no client."""
+    """The reverse of `channel.domain`."""
     return domain.partition(b"@")[2].decode("ascii", "replace")
 
 
@@ -109,12 +109,6 @@ class Dormancy:
         self._readings: dict[str, _Reading] = {}
         self.broken_by: bytes | None = None
         """A client that got a lock while it was dormant."""
-
-    def all_closed(self) -> None:
-        """Must be called after all barriers were closed at once."""
-        self._began_s = self._nfsd.now_s()
-        for barrier in self._barriers.values():
-            barrier.open, barrier.since_s = False, self._began_s
 
     def close_for(self, names: Collection[bytes]) -> None:
         """Makes the next request of these clients wait for the recorder."""

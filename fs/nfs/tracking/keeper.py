@@ -30,7 +30,7 @@ _REST_FACTOR = 50
 
 class RecorderPort(RenewalPort, Protocol):
     def dormancy_allowed(self) -> bool:
-        """False if the volume has `no_dormancy`, or if hactld was stopped: an older release could follow it."""
+        """False if the volume has `no_dormancy`."""
 
     def open_barrier(self, request: bytes) -> None:
         """Answers a request of the cache `nfsd.fh`."""
@@ -154,9 +154,6 @@ class Keeper:
             self._open(requests)
         if (allowed := self._nfsd.dormancy_allowed()) != self._allowed:
             self._allowed, self._look_s = allowed, 0
-            if allowed:  # An older hactld may have opened barriers meanwhile.
-                self._nfsd.close_all_barriers()
-                self._dormancy.all_closed()
         if self._nfsd.now_s() >= self._look_s:
             self._look()
         if self._nfsd.now_s() >= self._silence.look_s:

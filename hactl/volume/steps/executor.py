@@ -426,12 +426,6 @@ class Executor(BlockingCalls):
         """The records are durable beside the label BEFORE the label says so, and the label says so BEFORE the old
         records are removed or nfsd starts. After a crash, the next owner therefore finds them where the label says."""
         start_s = self._now_s()
-        if await self.on_service(lambda service: service.nfs.nfsd_runs()):
-            # An earlier release left nfsd running with nfsdcld. It is restarted, and clients reclaim as after a move.
-            await self.departure.finish_requests()
-            await self._gate.shut(self._volume)
-            await self.on_service(lambda service: service.remove_address())
-            await self.on_service(lambda service: service.nfs.stop_nfsd())
         note = await self.on_service(lambda service: service.import_legacy_records())
         await self.on_disk(lambda: self.disk.note(lambda label: replace(label, records_apart=True)))
         await self.on_service(lambda service: service.legacy_records.remove_source())

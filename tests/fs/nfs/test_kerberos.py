@@ -43,11 +43,11 @@ def test_a_node_that_cannot_serve_clients_with_kerberos_says_why(keytab: Path, m
     assert not require("v1", CLIENTS[:1])
 
 
-def test_the_kernel_learns_of_gssproxy_each_time_and_an_old_idmapd_is_stopped_once(
+def test_the_kernel_learns_of_gssproxy_each_time_and_its_module_is_loaded_once(
     keytab: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     given: list[tuple[str, ...]] = []
-    monkeypatch.setattr(_tools, "run", lambda volume, *command: given.append(command))
+    monkeypatch.setattr(_tools, "load_modules", lambda volume, names: given.append(names))
     asked = keytab.with_name("use-gss-proxy")
     Kerberos("v1", CLIENTS[:1]).prepare()
     assert not asked.exists()
@@ -59,7 +59,7 @@ def test_the_kernel_learns_of_gssproxy_each_time_and_an_old_idmapd_is_stopped_on
         kerberos.prepare()
         assert asked.read_text() == "1"
         asked.unlink()
-    assert given == [("systemctl", "stop", "--no-block", "hactl-idmapd@v1.service")]
+    assert given == [("rpcsec_gss_krb5",)]
 
 
 @pytest.mark.parametrize(("number", "to_do"), [(errno.EBUSY, "reboot"), (errno.ECONNREFUSED, "status gssproxy")])

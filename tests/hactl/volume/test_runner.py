@@ -92,9 +92,6 @@ class Ports(FakeService):
         self.expected_clean = expect_clean
         return "journal replayed"
 
-    def nfsd_runs(self) -> bool:
-        return self.inherited_nfsd
-
     def import_legacy_records(self) -> str:
         self._call("import")
         return "moved off the file system"
@@ -342,7 +339,6 @@ IMPORT = ["import", "write-label", "remove-legacy"]
     ("imported", "inherited_nfsd", "calls"),
     [
         (False, False, IMPORT),
-        (False, True, ["finish-requests", "gate-shut", "remove-address", "stop-export", *IMPORT]),
         (True, False, ["remove-legacy"]),
         (True, True, ["remove-legacy"]),
     ],

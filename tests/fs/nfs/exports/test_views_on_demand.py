@@ -57,7 +57,7 @@ class Server:
         (run / "channel").touch()
         self.recorder = KernelNfsd(str(run), "/srv/v1/export", has_views=True)
         self.kernel, self._end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-        os.dup2(self._end.fileno(), self.recorder.channels[0])
+        os.dup2(self._end.fileno(), self.recorder.channel)
         monkeypatch.setattr(_kernel, "os", type("os", (), {**vars(os), "read": staticmethod(self._read)}))
         self.views = SnapshotViews("v1", run / "export", run, self, self.background, nfs3=False)
         self.entered = set(NAMES)
@@ -120,7 +120,7 @@ def unserved(tmp_path, monkeypatch):
     yield made
     made.views.close()
     made.background.close()
-    os.close(made.recorder.channels[0])
+    os.close(made.recorder.channel)
     made.kernel.close()
     made._end.close()
 

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from fs.nfs.exports.channel import handle_key
-from fs.nfs.tracking import _kernel
 from fs.nfs.tracking._kernel import NEXT_PATHS, KernelNfsd
 from fs.nfs.tracking.entries import ClientInfo
 
@@ -32,9 +31,7 @@ class Cache:
 
 
 @pytest.fixture
-def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cache:
-    (tmp_path / "channel").touch()
-    monkeypatch.setattr(_kernel, "_CACHE", str(tmp_path))
+def cache(channel_file: None, monkeypatch: pytest.MonkeyPatch) -> Cache:
     monkeypatch.setattr(os, "write", (made := Cache()).write)
     return made
 

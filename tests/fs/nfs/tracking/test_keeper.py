@@ -214,7 +214,6 @@ def test_everybody_is_back_on_the_record_while_dormancy_is_not_allowed():
     server.allowed = False
     server.wait(5)
     assert server.disk == Recorded(done={A: b""})
-    server.open.add(channel.domain(ADDRESSES[A]).encode())  # as an older hactld would
     server.allowed = True
     server.wait(2)
     assert not server.open and not server.disk.may_reclaim

@@ -74,13 +74,11 @@ def test_a_grace_period_that_all_clients_complete_closes_no_barrier():
     assert server.open
 
 
-def test_the_recorder_trusts_the_note_of_hactld_for_one_second(tmp_path, monkeypatch):
+def test_the_recorder_trusts_the_note_of_hactld_for_one_second(channel_file, tmp_path, monkeypatch):
     now_s = [500]
     monkeypatch.setattr(time, "clock_gettime", lambda clock: now_s[0])
     monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: now_s[0] * 10**9)
     nfsd = KernelNfsd(str(tmp_path), "")
-    assert nfsd.reachable(), "it has no barriers"
-    nfsd.channels = [-1]
     assert not nfsd.reachable()
     Tracker("v1", tmp_path, tmp_path, NO_ROOM).note_admitting()
     assert nfsd.reachable()

@@ -86,7 +86,7 @@ def test_a_dead_holder_leaves_the_record_after_two_minutes_of_proven_silence(is_
     assert A not in server.disk.may_reclaim
 
 
-def test_the_recorder_sees_when_a_client_last_sent_data(tmp_path, monkeypatch):
+def test_the_recorder_sees_when_a_client_last_sent_data(channel_file, tmp_path, monkeypatch):
     nfsd = KernelNfsd(str(tmp_path), "")
     with connection(socket.AF_INET) as (client, server):
         monkeypatch.setattr(_connections, "NFS_PORT", server.getsockname()[1])
@@ -119,12 +119,11 @@ def test_the_renewal_is_a_lone_destroy_clientid():
         ("r-", 0o444, Holding.OPENS),
     ],
 )
-def test_a_client_that_could_not_open_its_file_again_stays_on_the_record(tmp_path, access, mode, expected):
+def test_a_client_that_could_not_reopen_its_file_stays_on_the_record(channel_file, tmp_path, access, mode, expected):
     (file := tmp_path / "file").touch(mode)
     (entry := tmp_path / "nfsd/clients/1").mkdir(parents=True)
     state = f'type: open, access: {access}, deny: --, superblock: "fd:10:{file.stat().st_ino}", filename: "file"'
     (entry / "states").write_text(f"- 0x01: {{ {state} }}\n")
-    nfsd = KernelNfsd(str(tmp_path), "", fstype="ext4")
-    nfsd._export = bytes(tmp_path)
+    nfsd = KernelNfsd(str(tmp_path), str(tmp_path), fstype="ext4")
     assert nfsd.holding("1") is expected
     assert expected.must_reclaim(ClientInfo("1", A, "", "confirmed", "4.2", 0)) == (expected is not Holding.OPENS)

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-import signal
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -12,6 +9,7 @@ import pytest
 from fs.errors import FsError
 from fs.kernel.record import Room
 from fs.model import Tracking
+from fs.nfs import _recorder
 from fs.nfs.tracking._tracker import Tracker
 from fs.nfs.tracking.recorded import NOBODY, Recorded
 
@@ -21,13 +19,14 @@ SOME = Recorded(done={b"a": b""}, before={b"b": b""})
 @pytest.fixture
 def room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Room:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
+    monkeypatch.setattr(_recorder, "__name__", "tests.fs.nfs.tracking.recorder_without_nfsd")
     (tmp_path / "sda1").write_bytes(bytes(1 << 20))
     (tmp_path / "pipefs/nfsd").mkdir(parents=True)
     return Room((str(tmp_path / "sda1"),), 0, 1 << 20)
 
 
-def tracker(tmp_path: Path, room: Room) -> Tracker:
-    return Tracker("v1", tmp_path / "pipefs", tmp_path / "run", room)
+def tracker(tmp_path: Path, room: Room, mount: str = "") -> Tracker:
+    return Tracker("v1", tmp_path / "pipefs", tmp_path / "run", room, "/srv/v1/export", mount=mount)
 
 
 def test_the_next_hactld_finds_what_the_last_one_started(tmp_path: Path, room: Room) -> None:
@@ -46,8 +45,8 @@ def test_the_next_hactld_finds_what_the_last_one_started(tmp_path: Path, room: R
     assert first.state() is after.state() is Tracking.ABSENT
 
 
-def test_a_process_that_an_older_release_started_counts_as_outdated(tmp_path: Path, room: Room) -> None:
-    old, new = tracker(tmp_path, room), Tracker("v1", tmp_path / "pipefs", tmp_path / "run", room, "/srv/v1/export")
+def test_a_process_with_other_options_counts_as_outdated(tmp_path: Path, room: Room) -> None:
+    old, new = tracker(tmp_path, room), tracker(tmp_path, room, "ext4:/srv/v1")
     old.start()
     old.wait_ready()
     assert new.outdated() and not old.outdated()
@@ -92,19 +91,3 @@ def test_a_process_that_cannot_begin_is_reported_with_its_log(tmp_path: Path, ro
     made.start()
     with pytest.raises(FsError, match=r"hactl-recorder exited immediately.*hactl-recorder\.log"):
         made.wait_ready()
-
-
-def test_an_inherited_nfsdcld_is_stopped_but_not_that_of_another_volume(tmp_path: Path, room: Room) -> None:
-    program = shutil.copy("/bin/sh", tmp_path / "nfsdcld")
-
-    def start(pipefs: Path) -> subprocess.Popen[bytes]:
-        command = [program, "-c", "echo; read -r _", "-p", pipefs]
-        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert process.stdout is not None and process.stdout.readline()
-        return process
-
-    with start(tmp_path / "pipefs") as ours, start(tmp_path / "v2/pipefs") as other:
-        made = tracker(tmp_path, room)
-        assert made.state() is Tracking.ABSENT
-        made.stop()
-        assert (ours.poll(), other.poll()) == (-signal.SIGTERM, None)
