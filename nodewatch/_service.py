@@ -336,12 +336,10 @@ class Service:
     def _take_gate(self, message: dict[str, Any], fds: list[int]) -> None:
         if len(fds) != 1:
             raise ValueError(f"a gate comes with one descriptor, here are {len(fds)}")
-        nfsd_started_ms = message.get("nfsd_started_ms")
-        if nfsd_started_ms is not None:
-            nfsd_started_ms = structure(int, nfsd_started_ms)
-        orders = [base64.b64decode(message[name], validate=True) for name in ("renew", "close", "refuse", "admit")]
+        nfsd_started_ms = structure(int, message["nfsd_started_ms"])
+        names = ("renew", "close", "refuse", "admit", "attach", "stay")
+        *orders, attach, stay = (base64.b64decode(message[name], validate=True) for name in names)
         volume, gate = str(message["volume"]), Gate(fds.pop(), *orders)
-        attach, stay = (base64.b64decode(message.get(name, ""), validate=True) for name in ("attach", "stay"))
         exact = self._gates.take(volume, gate, attach, stay)
         self._feed(ev.GateGiven(now_ms=clock_ms(), volume=volume, exact=exact, nfsd_started_ms=nfsd_started_ms))
 

@@ -109,9 +109,8 @@ class GateGiven(Timed):
     volume: str
     exact: bool = False
     """The kernel shuts it at the deadline that each renewal names, not a lifetime after the renewal."""
-    nfsd_started_ms: int | None = None
-    """When the running nfsd began its grace period, on this node's clock. 0 means that hactld does not know. None
-    means a hactld of an older release, whose gates never expire."""
+    nfsd_started_ms: int
+    """When the running nfsd began its grace period, on this node's clock. 0 means that hactld does not know."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

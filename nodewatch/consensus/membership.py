@@ -131,16 +131,8 @@ class Change(FromAnyRelease):
         return replace(following, keys=self.keys)
 
     def to_plain(self) -> dict[str, Any]:
-        """As JSON; `change_from` gives it back. Without the defaults that older releases do not know."""
-        plain = asdict(self)
-        for name in ("timing", "addresses", "settings"):
-            if not plain[name]:
-                del plain[name]
-        if self.add is not None and not self.add.domain:
-            del plain["add"]["domain"]
-        if self.add is not None and self.add.voter:
-            del plain["add"]["voter"]
-        return plain
+        """As JSON; `change_from` gives it back."""
+        return asdict(self)
 
 
 def change_from(plain: object) -> Change:

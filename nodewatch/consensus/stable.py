@@ -41,9 +41,7 @@ class Stable(FromAnyRelease):
 
 
 def to_text(stable: Stable) -> str:
-    accepted = stable.accepted
-    plain = {"format": FORMAT, **asdict(stable), "accepted": None if accepted is None else accepted.to_plain()}
-    return json.dumps(plain)
+    return json.dumps({"format": FORMAT, **asdict(stable)})
 
 
 def from_text(text: str) -> Stable:

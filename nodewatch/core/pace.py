@@ -6,10 +6,10 @@ A node is *quick* while all its gates are exact and its heartbeats get through. 
 then such a lease has ended, and nothing is left to wait for. With corosync only the lease and the heartbeat interval
 change, because corosync decides who is silent.
 
-Everything else is patient: a node whose kernel takes no filter, one that runs an older release, a node watch that has
-just started, a side that claims or uses the quorum witness. So is, until it had CALM_MS of peace, a node that was
-nearly cut off, stalled or misses heartbeats: loss, load or a pause may come again, and last longer. All nodes are
-patient while a voter is added and for CALM_MS afterwards.
+Everything else is patient: a node whose kernel takes no filter, a node watch that has just started, a side that claims
+or uses the quorum witness. So is, until it had CALM_MS of peace, a node that was nearly cut off, stalled or misses
+heartbeats: loss, load or a pause may come again, and last longer. All nodes are patient while a voter is added and
+for CALM_MS afterwards.
 """
 
 from __future__ import annotations

@@ -102,10 +102,10 @@ class NodeWatchClient:
 
     def beat(self, *, held: int = 0, lost: int = 0, awaits_successor: bool = False) -> None:
         """Must be called every 500 ms; see Timing.daemon_hang_ms. `nodewatch.events.DaemonBeat` describes the
-        arguments. An older node watch refuses a beat with `awaits_successor`, and its views have no `reliefs`."""
-        self._put({"t": "beat", "held": held, "lost": lost, **({"awaits_successor": True} if awaits_successor else {})})
+        arguments."""
+        self._put({"t": "beat", "held": held, "lost": lost, "awaits_successor": awaits_successor})
 
-    def gate(self, volume: str, fd: int, *, nfsd_started_ms: int | None = None, **messages: bytes) -> None:
+    def gate(self, volume: str, fd: int, *, nfsd_started_ms: int, **messages: bytes) -> None:
         """Hand over a gate: whole netlink messages that node watch writes to `fd` (a netlink socket inside the
         volume's network namespace). docs/internals/nodewatch.md says what each does. The descriptor is duplicated; the
         caller may close its own. `nfsd_started_ms` is described at `nodewatch.events.GateGiven`."""

@@ -130,11 +130,11 @@ FALLBACK_REASONS = ("acknowledgement", "stall", "loss")
 class FallbackView(FromAnyRelease):
     """How often this node changed from quick to patient mode since its node watch started: `core/pace.py`."""
 
-    counts: Mapping[str, int]
+    counts: Mapping[str, int] = field(default_factory=dict)
     """By the reason, which is one of `FALLBACK_REASONS`."""
-    total_ms: int
+    total_ms: int = 0
     """How long it was patient as a result."""
-    cause: str
+    cause: str = ""
     """Of the newest fallback, for people."""
 
 
@@ -181,18 +181,17 @@ class View(FromAnyRelease):
     config: ConfigView = field(default_factory=ConfigView)
     nodes: Mapping[str, NodeView] = field(default_factory=dict)
     gates: Mapping[str, GateState] = field(default_factory=dict)
-    gates_expired: tuple[str, ...] | None = None
+    gates_expired: tuple[str, ...] = ()
     """The volumes whose gates stay closed until they are registered with a newer nfsd, including gates that hactld has
-    taken back. None means a node watch of an older release."""
+    taken back."""
     gates_limited: tuple[str, ...] = ()
     """The volumes whose gates will expire at a time that hactld has named."""
     gates_closed_ms: Mapping[str, int] = field(default_factory=dict)
     """For how long the clients of each volume have been cut off, as `lease/closures.py` counts it."""
-    disks_silent: tuple[str, ...] | None = None
-    """The volumes whose gates expired because their disks did not answer, until hactld registers them again. None means
-    a node watch of an older release."""
-    proven: int | None = None
-    """The newest token of `prove` after which a majority has acknowledged a heartbeat. None means an older release."""
+    disks_silent: tuple[str, ...] = ()
+    """The volumes whose gates expired because their disks did not answer, until hactld registers them again."""
+    proven: int = 0
+    """The newest token of `prove` after which a majority has acknowledged a heartbeat."""
     drops: Mapping[str, int] = field(default_factory=dict)
     witness: WitnessView = field(default_factory=lambda: WitnessView())
     watchdog: str | None = None
@@ -200,13 +199,11 @@ class View(FromAnyRelease):
     waits_for: tuple[str, ...] | None = None
     """None: this node takes part. Else it has no state (`rejoin.py`) and waits until it heard these; () = until a
     leader vouches for it."""
-    restore_token: str | None = None
-    """Of the newest `restore` that was carried out or ignored. None: a node watch of an older release."""
-    fallbacks: FallbackView | None = None
-    """None: a node watch of an older release."""
-    reliefs: int | None = None
-    """How often this node has stopped serving for a successor in the last hour. It is None from an older node watch,
-    which waits for no successor."""
+    restore_token: str = ""
+    """Of the newest `restore` that was carried out or ignored."""
+    fallbacks: FallbackView = field(default_factory=FallbackView)
+    reliefs: int = 0
+    """How often this node has stopped serving for a successor in the last hour."""
     made_ms: int = 0
     """When it was made, on this host's clock since boot: a reader that was held up can tell how old it is."""
 

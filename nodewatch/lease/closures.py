@@ -22,8 +22,6 @@ RECOVERY_MS = 2500
 class Closure:
     """The default is a gate whose past is unknown, which counts as closed for too long."""
 
-    enforced: bool = True
-    """False for a hactld of an older release, which would not know that it must restart nfsd."""
     earlier_ms: int = REGRACE_MS
     """The closed time that had added up at `opened_ms`."""
     opened_ms: int = 0
@@ -35,7 +33,7 @@ class Closure:
         return (0 if recovered else self.earlier_ms) + max(0, now_ms - self.closes_ms)
 
     def expired(self, now_ms: int) -> bool:
-        return self.enforced and self.closed_ms(now_ms) >= REGRACE_MS
+        return self.closed_ms(now_ms) >= REGRACE_MS
 
     def grace_began(self, began_ms: int) -> None:
         """Lets the gate expire no earlier than `FIRST_OPEN_MS` after this time. Repeating the call changes nothing."""

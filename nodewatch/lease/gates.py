@@ -59,17 +59,14 @@ class Gates:
         self.closes_ms: int | None = None
         """Until then what was asked is answered; closed then, unless renewed before."""
 
-    def register(
-        self, volume: str, *, now_ms: int, latched: bool, exact: bool = False, nfsd_started_ms: int | None = None
-    ) -> None:
+    def register(self, volume: str, *, now_ms: int, latched: bool, nfsd_started_ms: int, exact: bool = False) -> None:
         """hactld may have opened it itself, or a node watch before us: it may be open for one lifetime. An exact one
         keeps the deadline of the gate that it replaces, and is shut if there was none. `ev.GateGiven` describes
         `nfsd_started_ms`."""
         closure = self.closures.setdefault(volume, Closure())
         self.disks_silent.discard(volume)
-        closure.enforced = nfsd_started_ms is not None
         if nfsd_started_ms != 0:
-            closure.grace_began(now_ms if nfsd_started_ms is None else min(nfsd_started_ms, now_ms))
+            closure.grace_began(min(nfsd_started_ms, now_ms))
         before = self.held.get(volume)
         until_ms = now_ms if before is None else before.kernel_until_ms
         if not exact:

@@ -66,8 +66,8 @@ Proof. Take a lease of A, resting on heartbeat s. The majority that acknowledged
   With R11: if the newest heartbeat s' that B received said `quick`, then s <= s', so the lease on s ended at most
   quick_lease_ms after t_s'. The same steps with quick_lease_ms give v + quick_guard_ms - age, which is what the greater
   age makes of the claim. What A says of later heartbeats is no matter: B acknowledged none of them. So each node may
-  change between the two at any time, nodes of both kinds (and of release e040837, which knows only lease_ms) stand
-  side by side, and the one who revokes need not know which kind A was.
+  change between the two at any time, nodes of both kinds stand side by side, and the one who revokes need not know
+  which kind A was.
   With R12: no step above uses the state of A's hactld. Node watch alone follows R1 to R9 and R11, so a gate without
   a hactld closes by the same time. A request that is lost, late or repeated only changes when A says `gave up`, and A
   says that only under R7. A's hactld has verified the reservation before the gate first opened, and B fences the disk

@@ -66,11 +66,9 @@ class HeartbeatFlag:
     WITHOUT_STATE: Final = 16
     """I grant nothing, and may have forgotten what I granted: J1 of `rejoin.py`."""
     QUICK: Final = 64
-    """I beat more often, and no lease or gate of mine lasts longer than `quick_lease_ms` (R11). Release e040837
-    ignores it. (32 promised a longer lease in builds between that and 8e4190b, and must not be used again.)"""
+    """I beat more often, and no lease or gate of mine lasts longer than `quick_lease_ms` (R11)."""
     QUICK_ON_RING: Final = 128
-    """QUICK for the corosync engine, whose quick lease is longer (`PatientTiming`). Release 8e4190b ignores this flag,
-    whereas it would take QUICK for a promise of the shorter lease."""
+    """QUICK for the corosync engine, whose quick lease is longer (`PatientTiming`)."""
 
 
 class EntryFlag:
@@ -101,7 +99,7 @@ class OrderKind(IntEnum):
     """End a revocation that was never confirmed."""
     HELD_SINCE = 4
     """A follower's report: it has held its promise without a break since this mark, which is older than the mark in
-    its entry. Every release obeys only the orders of a leader, so older ones ignore it."""
+    its entry."""
 
 
 class LunClaim(NamedTuple):

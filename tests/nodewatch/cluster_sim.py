@@ -27,6 +27,7 @@ from nodewatch.core import revocation
 from nodewatch.core.state import State
 from nodewatch.core.watch import NodeWatch
 from nodewatch.ipc.view import View
+from nodewatch.lease.closures import Closure
 from nodewatch.witness.rules import RaceCall
 from tests.nodewatch.witness.sim_witness import SimLun, WitnessAgent
 
@@ -95,6 +96,13 @@ class Network:
     """(from, to, link)."""
     link_delay_ms: dict[int, float] = field(default_factory=dict)
     """What a link adds."""
+
+
+class NeverExpires(Closure):
+    """Lets a gate open again after any closure, so that nothing but the node lease protects the readers."""
+
+    def expired(self, now_ms: int) -> bool:
+        return False
 
 
 class SimNode:
@@ -304,13 +312,17 @@ class SimNode:
             if self.gate_given:
                 self.take_gate_back()
         elif self.sim.owner == self.number and not self.gate_given:
-            self.gate_given = True
-            self.feed(ev.GateGiven(now_ms=self.clock(), volume=VOLUME, exact=self.exact))
+            self.give_gate()
         elif self.sim.owner != self.number and self.gate_given and self.sim.random.random() < self.sim.daemon_notices:
             # On a real node the disk itself says so, but late: only the lease may protect the readers.
             self.take_gate_back()
         if view is not None:
             self.lead(view)
+
+    def give_gate(self) -> None:
+        self.watch.state.serving.gates.closures.setdefault(VOLUME, NeverExpires())
+        self.gate_given = True
+        self.feed(ev.GateGiven(now_ms=self.clock(), volume=VOLUME, exact=self.exact, nfsd_started_ms=self.clock()))
 
     def take_gate_back(self) -> None:
         self.gate_given = False
@@ -332,8 +344,7 @@ class SimNode:
                 return
             self.sim.owner = self.number
             self.sim.note(self, f"takes the volume over from {owner.config.name}")
-            self.gate_given = True
-            self.feed(ev.GateGiven(now_ms=self.clock(), volume=VOLUME, exact=self.exact))
+            self.give_gate()
             return
         for name, node in view.nodes.items():
             unhealthy = node.daemon in ("hung", "absent") and node.state == "alive" and name != view.me

@@ -75,8 +75,8 @@ def answer(sequence: int, error: int) -> bytes:
 RENEW, CLOSE = netlink(20, 5, 11, b"renew"), netlink(21, 5, 12, b"close")
 REFUSE, ADMIT = netlink(44, 5, 13, b"refuse"), netlink(45, 5, 14, b"admit")
 MESSAGES = RENEW, CLOSE, REFUSE, ADMIT
-BY_NAME = dict(zip(("renew", "close", "refuse", "admit"), MESSAGES, strict=True))
-"""As hactld hands them over, of a release that knows no exact gates."""
+BY_NAME = dict(zip(("renew", "close", "refuse", "admit"), MESSAGES, strict=True), attach=b"", stay=b"")
+"""As hactld hands them over for a gate that is not exact."""
 
 
 class Kernel:

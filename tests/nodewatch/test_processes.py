@@ -21,6 +21,7 @@ from pathlib import Path
 
 import pytest
 
+from nodewatch._host import clock_ms
 from nodewatch.config import keyring
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.parser import parse_config
@@ -211,7 +212,7 @@ def test_a_frozen_process_learns_that_it_is_barred_and_its_gate_is_latched(play:
         assert chief is not None
         frozen = next(node for node in cluster.nodes if node is not chief)
         link = socket.socket(fileno=kernel.gate._socket.detach())
-        frozen.client.gate("v1", link.fileno(), **BY_NAME)
+        frozen.client.gate("v1", link.fileno(), nfsd_started_ms=clock_ms(), **BY_NAME)
         link.close()
         await cluster.until("open", lambda: frozen.view.gates.get("v1") == "open")
         await cluster.until("renewals", lambda: kernel.seen.count(RENEW) > 5)
@@ -235,7 +236,7 @@ def test_sigterm_shuts_the_gates_and_says_goodbye(play: Callable[[Story], None])
         chief = cluster.leader()
         assert chief is not None
         leaving = next(node for node in cluster.nodes if node is not chief)
-        leaving.client.gate("v1", kernel.gate._socket.fileno(), **BY_NAME)
+        leaving.client.gate("v1", kernel.gate._socket.fileno(), nfsd_started_ms=clock_ms(), **BY_NAME)
         await cluster.until("open", lambda: leaving.view.gates.get("v1") == "open")
         leaving.signal(signal.SIGTERM)
         assert kernel.seen[-1] == CLOSE

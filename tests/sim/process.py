@@ -248,7 +248,7 @@ class WatchProcess(Process):
         if link is self._link:
             self.feed(make(self.host.clock_ms()))
 
-    def take_gate(self, link: Link, volume: str, nfsd_started_ms: int | None) -> None:
+    def take_gate(self, link: Link, volume: str, nfsd_started_ms: int) -> None:
         if link is self._link:
             self._gates.add(volume)
             self.host.kernel.add_address(volume)
@@ -446,7 +446,7 @@ class SimClient:
     def beat(self, held: int | None = None, lost: int | None = None, awaits_successor: bool = False) -> None:
         self._order(lambda now: ev.DaemonBeat(now_ms=now, held=held, lost=lost, awaits_successor=awaits_successor))
 
-    def gate(self, volume: str, fd: int, *, nfsd_started_ms: int | None = None, **messages: bytes) -> None:
+    def gate(self, volume: str, fd: int, *, nfsd_started_ms: int, **messages: bytes) -> None:
         link = self._connected()
         link.to_watch(lambda: self._watch.take_gate(link, volume, nfsd_started_ms))
 

@@ -1,12 +1,10 @@
 """After its clients were cut off for long, an nfsd never gets requests again: a new one begins a grace period."""
 
 from contextlib import nullcontext
-from dataclasses import replace
 
 import pytest
 
 from hactl.cluster.members import MemberReports
-from nodewatch.core.watch import NodeWatch
 
 from .test_hangs import server
 from .test_storage import run, running
@@ -46,16 +44,6 @@ def heartbeats_lost(cluster, primary):
         cluster.world.after(AWAY_MS, lambda way=way: cluster.network.heal(way))
 
 
-@pytest.fixture(params=["present", "older"])
-def node_watch(request, monkeypatch):
-    """An older node watch reports no closures, and opens every gate that is registered."""
-    if request.param == "older":
-        view = NodeWatch.view
-        monkeypatch.setattr(NodeWatch, "view", lambda watch, now_ms: replace(view(watch, now_ms), gates_expired=None))
-        monkeypatch.setattr("nodewatch.lease.closures.Closure.expired", lambda closure, now_ms: False)
-    return request.param
-
-
 @pytest.fixture
 def without_successors(monkeypatch):
     """As beside a node of an older release, a node stops serving whenever its hactld is silent."""
@@ -87,12 +75,12 @@ def test_a_long_outage_in_maintenance_mode_ends_with_a_new_grace_period(fault, w
 
 
 @pytest.mark.parametrize("fault", [all_hactlds_stopped, heartbeats_lost])
-def test_a_long_outage_of_all_nodes_ends_with_a_new_grace_period(fault, node_watch, without_successors):
+def test_a_long_outage_of_all_nodes_ends_with_a_new_grace_period(fault, without_successors):
     with running() as cluster:
         assert outage(cluster, fault) == 0
 
 
-def test_a_quick_restart_of_hactld_restarts_nothing(node_watch):
+def test_a_quick_restart_of_hactld_restarts_nothing():
     with running() as cluster:
         primary = server(cluster)
         grace = dict(primary.kernel.grace_since)

@@ -50,7 +50,7 @@ class GateKeeper:
         view, started_ms = self.nodewatch.view, self._nfsd_started_ms.get(volume)
         if view is None or (started_ms is not None and view.made_ms - started_ms < FIRST_OPEN_MS):
             return False  # What the view lists concerns an earlier nfsd.
-        return volume in (view.gates_expired or ())
+        return volume in view.gates_expired
 
     def admits(self, volume: str) -> bool:
         """Returns whether clients are known to get through. After hactld hung, its view is old. Any thread."""
@@ -76,12 +76,12 @@ class GateKeeper:
         trust this host's clock, which may have been stopped."""
         if (view := self.nodewatch.view) is None:
             return False
-        token = self._token = max(self._token + 1, (view.proven or 0) + 1, clock_ms())
+        token = self._token = max(self._token + 1, view.proven + 1, clock_ms())
         with contextlib.suppress(TimeoutError, NodeWatchUnreachable):
             self.nodewatch.prove(token, claimed=claimed)
             async with asyncio.timeout(self.wait_s):
                 while (view := self.nodewatch.view) is not None and not view.revoked:
-                    if (view.proven or 0) >= token:
+                    if view.proven >= token:
                         return view.lease_left_ms > 0
                     self._changed.clear()
                     await self._changed.wait()

@@ -70,20 +70,6 @@ def test_an_expired_gate_concerns_only_the_nfsd_that_ran_behind_it(monkeypatch):
     assert keeper.expired("v1")
 
 
-def test_with_an_older_node_watch_any_closure_counts_as_too_long():
-    async def play():
-        watch, taken = nodewatch(v1="open", v2="closed"), []
-        watch.view.gates_expired, watch.ungate = None, taken.append
-        keeper = GateKeeper(watch, wait_s=30.0)
-        keeper.note()
-        assert (keeper.expired("v1"), keeper.expired("v2"), taken) == (False, True, ["v2"])
-        watch.view.gates = {"v1": "closed"}
-        keeper.note()
-        assert keeper.expired("v1") and taken == ["v2", "v1"]
-
-    asyncio.run(play())
-
-
 @pytest.mark.parametrize(("now_ms", "admits"), [(1000, True), (25_000, False)])
 def test_an_old_view_does_not_show_that_clients_get_through(monkeypatch, now_ms, admits):
     monkeypatch.setattr("hactl.volume.steps.gate.clock_ms", lambda: now_ms)

@@ -117,7 +117,7 @@ def test_a_heartbeat_promises_a_short_lease_only_when_the_longer_ones_are_over()
     assert not pace.is_quick(state)
     state.now_ms += 1
     assert pace.is_quick(state)
-    state.serving.gates.register("v1", now_ms=state.now_ms, latched=False, exact=False)
+    state.serving.gates.register("v1", now_ms=state.now_ms, latched=False, nfsd_started_ms=state.now_ms, exact=False)
     assert not pace.is_quick(state)
 
 

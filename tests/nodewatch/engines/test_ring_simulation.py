@@ -87,7 +87,7 @@ def test_a_quick_primary_is_replaced_before_a_patient_lease_could_end() -> None:
     assert sim.takeovers == 1
 
 
-def test_no_heartbeat_on_corosync_has_the_flag_that_an_older_release_takes_for_the_shortest_lease() -> None:
+def test_no_heartbeat_on_corosync_has_the_flag_of_the_shortest_lease() -> None:
     peers = quick_ring(owner=3).nodes[1].watch.state.peers.values()
     assert [(peer.quick, peer.status.flags & HeartbeatFlag.QUICK) for peer in peers] == [(True, 0)] * 2
 

@@ -144,13 +144,3 @@ def test_a_new_node_watch_counts_from_the_start_of_nfsd(host, age_ms, outcome):
     host.register(0 if age_ms is None else host.now - age_ms)
     assert host.gate == outcome
     assert bool(host.renewals) == (outcome == OPEN)
-
-
-def test_the_gate_of_an_older_hactld_never_expires_and_can_be_adopted(host):
-    host.register(None)
-    host.close_for(25_000)
-    host.run(300)
-    assert host.gate == OPEN
-    host.run(RECOVERY_MS)
-    host.register(0)
-    assert host.gate == OPEN

@@ -11,7 +11,7 @@ TIMING = Timing(heartbeat_ms=200, overdue_ms=800, gate_lifetime_s=1, gate_slack_
 def gates(*volumes: str, latched: bool = False) -> Gates:
     fresh = Gates(TIMING)
     for volume in volumes:
-        fresh.register(volume, now_ms=0, latched=latched)
+        fresh.register(volume, now_ms=0, latched=latched, nfsd_started_ms=1)
     return fresh
 
 
@@ -21,7 +21,7 @@ def test_all_gates_are_renewed_together() -> None:
     mine.renewed({"v1": True, "v2": True}, 10, 9999)
     assert mine.due(100, 0) == ()
     assert mine.due(160, 0) == ("v1", "v2")
-    mine.register("v3", now_ms=100, latched=False)
+    mine.register("v3", now_ms=100, latched=False, nfsd_started_ms=100)
     assert mine.due(100, 0) == ("v1", "v2", "v3")
 
 
@@ -92,7 +92,7 @@ def test_a_gate_taken_back_unclosed_counts_until_its_lifetime_ended() -> None:
 def exact(*volumes: str) -> Gates:
     fresh = Gates(TIMING)
     for volume in volumes:
-        fresh.register(volume, now_ms=0, latched=False, exact=True)
+        fresh.register(volume, now_ms=0, latched=False, nfsd_started_ms=1, exact=True)
     return fresh
 
 
@@ -117,7 +117,7 @@ def test_exact_gates_are_renewed_when_their_deadline_moves_and_only_then() -> No
 def test_one_gate_that_is_not_exact_makes_all_wait_for_their_turn() -> None:
     mine = exact("v1")
     assert mine.exact(0)
-    mine.register("v2", now_ms=0, latched=False)
+    mine.register("v2", now_ms=0, latched=False, nfsd_started_ms=1)
     assert not mine.exact(0)
     mine.due(10, 500)
     mine.renewed({"v1": True, "v2": True}, 10, 9999)
@@ -131,5 +131,5 @@ def test_a_gate_that_is_handed_over_again_keeps_its_deadline() -> None:
     mine = exact("v1")
     mine.due(10, 500)
     mine.renewed({"v1": True}, 10, 500)
-    mine.register("v1", now_ms=20, latched=True, exact=True)
+    mine.register("v1", now_ms=20, latched=True, nfsd_started_ms=20, exact=True)
     assert (mine.all_shut(499), mine.all_shut(500)) == (False, True)
