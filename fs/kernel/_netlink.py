@@ -2,6 +2,7 @@
 
 The messages are pyroute2's. Its IPRoute is not used: since 0.9 it runs an asyncio loop per socket, while here a socket
 belongs to the namespace of the one thread that opened it, and the bytes of a message are handed to another process.
+This module does not import pyroute2 either, because the recorder uses it.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
-from pyroute2.netlink import NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR
-
 from fs.errors import Tolerated
 
 _HEADER = struct.Struct("=LHHLL")
+_REQUEST, _ACK, _DUMP = 0x1, 0x4, 0x300
+_ERROR, _DONE = 2, 3
 _TIMEOUT_S = 5.0
 
 
@@ -31,7 +32,7 @@ def open_socket(protocol: int = socket.NETLINK_ROUTE) -> socket.socket:
 
 def encode(message: Any, kind: int, flags: int, sequence: int = 1) -> bytes:
     message["header"]["type"] = kind
-    message["header"]["flags"] = flags | NLM_F_REQUEST
+    message["header"]["flags"] = flags | _REQUEST
     message["header"]["sequence_number"] = sequence
     message["header"]["pid"] = 0
     message.encode()
@@ -51,31 +52,37 @@ class NetlinkSocket:
 
     def change(self, message: Any, kind: int, flags: int = 0) -> None:
         """Returns when the kernel has confirmed it."""
-        for _ in self._request(message, kind, flags | NLM_F_ACK):
-            pass
+        self._request(message, kind, flags | _ACK)
 
     def get(self, message: Any, kind: int) -> Any | None:
         """None if there is no such object."""
         found = []
         with Tolerated(errno.ENODEV, errno.ENOENT):
-            found = [_decode(message, data) for data in self._request(message, kind, NLM_F_ACK)]
+            found = [_decode(message, data) for data in self._request(message, kind, _ACK)]
         return found[-1] if found else None
 
     def dump(self, message: Any, kind: int) -> list[Any]:
         """All objects of a kind."""
-        return [_decode(message, data) for data in self._request(message, kind, NLM_F_DUMP)]
+        return [_decode(message, data) for data in self._request(message, kind, _DUMP)]
 
-    def _request(self, message: Any, kind: int, flags: int) -> Iterator[bytes]:
-        """Yields each message of the reply."""
+    def dump_raw(self, payload: bytes, kind: int) -> list[bytes]:
+        """The same without pyroute2. Each message of the reply has its header."""
+        self._sequence += 1
+        self.socket.send(_HEADER.pack(_HEADER.size + len(payload), kind, _REQUEST | _DUMP, self._sequence, 0) + payload)
+        return list(self._reply())
+
+    def _request(self, message: Any, kind: int, flags: int) -> list[bytes]:
         self._sequence += 1
         self.socket.send(encode(message, kind, flags, self._sequence))
+        return list(self._reply())
+
+    def _reply(self) -> Iterator[bytes]:
+        """Yields each message. The end of a dump has an error number too."""
         while True:
-            for reply_kind, sequence, data in _split(self.socket.recv(1 << 17)):
+            for kind, sequence, data in _split(self.socket.recv(1 << 17)):
                 if sequence != self._sequence:
                     continue  # the late reply to a request that timed out
-                if reply_kind == NLMSG_DONE:
-                    return
-                if reply_kind == NLMSG_ERROR:
+                if kind in (_ERROR, _DONE):
                     if error := error_of(data):
                         raise OSError(error, os.strerror(error))
                     return
@@ -100,5 +107,5 @@ def _split(packet: bytes) -> Iterator[tuple[int, int, bytes]]:
 
 
 def error_of(message: bytes) -> int:
-    """The errno of an NLMSG_ERROR message, positive; 0 is an acknowledgement."""
+    """The errno of an NLMSG_ERROR or NLMSG_DONE message, positive; 0 is an acknowledgement."""
     return -int(struct.unpack_from("=i", message, _HEADER.size)[0])
