@@ -58,7 +58,7 @@ def main() -> None:
         keep_writable(partition, _warn)
     relays.take_back_loan()
     export, has_views = option.partition("=")[2], option.startswith(VIEWS_OPTION)
-    nfsd = KernelNfsd(run, export, has_views=has_views, fstype=fstype, root=root)
+    nfsd = KernelNfsd(run, export, _warn, has_views=has_views, fstype=fstype, root=root)
     keeper = Keeper(Registry(record, _warn), nfsd, _warn, nfsd.reachable)
     folder = Folder(run, f"{pipefs}/nfsd")
     while True:

@@ -9,7 +9,7 @@ import socket
 import stat
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from fs.errors import Tolerated
@@ -47,10 +47,21 @@ _LEFT = (errno.ENOENT, errno.ENXIO)
 
 
 class KernelNfsd:
-    def __init__(self, run: str, export: str, *, has_views: bool = False, fstype: str = "", root: int = 0) -> None:
+    def __init__(
+        self,
+        run: str,
+        export: str,
+        warn: Callable[[str], None],
+        *,
+        has_views: bool = False,
+        fstype: str = "",
+        root: int = 0,
+    ) -> None:
         """`export` is the path of a single export, quoted for the kernel. `root` is the number by which file handles
         name the NFSv4 root."""
-        self._run, self._fstype = run, fstype
+        self._run, self._fstype, self._warn = run, fstype, warn
+        self._dump_failure: str | None = None
+        """Only a change of it is logged."""
         self._root = b"1 \\x" + root.to_bytes(4, sys.byteorder).hex().encode()
         self._entrance = quote(f"{run}/{ENTRANCE}").encode()
         self._not_linux: set[str] | None = None
@@ -139,8 +150,13 @@ class KernelNfsd:
     def received_s(self) -> dict[str, float]:
         family = socket.AF_INET6 if any(":" in client.address for client in self._known.values()) else socket.AF_INET
         found = []
-        with suppress(OSError):  # The kernel lacks tcp_diag.
+        try:
             found = sorted(map(connection, _connections.dump(family)), key=lambda each: -each.silent_s)
+            self._dump_failure = None
+        except OSError as error:
+            if str(error) != self._dump_failure:
+                self._warn(f"cannot see when clients last sent data, which needs the module tcp_diag: {error}")
+            self._dump_failure = str(error)
         now_s = self.now_s()
         return {each.host: now_s - each.silent_s for each in found}
 

@@ -55,7 +55,7 @@ class Server:
         monkeypatch.setattr(_views, "detach", lambda path: None)
         monkeypatch.setattr(_kernel, "_CACHE", str(run))
         (run / "channel").touch()
-        self.recorder = KernelNfsd(str(run), "/srv/v1/export", has_views=True)
+        self.recorder = KernelNfsd(str(run), "/srv/v1/export", print, has_views=True)
         self.kernel, self._end = socket.socketpair(type=socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         os.dup2(self._end.fileno(), self.recorder.channel)
         monkeypatch.setattr(_kernel, "os", type("os", (), {**vars(os), "read": staticmethod(self._read)}))

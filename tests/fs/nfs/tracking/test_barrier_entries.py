@@ -38,7 +38,7 @@ def cache(channel_file: None, monkeypatch: pytest.MonkeyPatch) -> Cache:
 
 @pytest.fixture
 def nfsd(cache: Cache, tmp_path: Path) -> KernelNfsd:
-    made = KernelNfsd(str(tmp_path), "/srv/v1/export")
+    made = KernelNfsd(str(tmp_path), "/srv/v1/export", print)
     (tmp_path / NEXT_PATHS).write_bytes(b"%s /t/home\n%s /t/projects\n" % (HOME, PROJECTS))
     made.take_paths()
     for key in (HOME, PROJECTS):
@@ -66,7 +66,7 @@ def test_the_entry_of_a_removed_export_still_belongs_to_the_barrier(nfsd: Kernel
 
 def test_a_restarted_recorder_knows_the_paths(nfsd: KernelNfsd, cache: Cache, tmp_path: Path) -> None:
     cache.valid.clear()
-    KernelNfsd(str(tmp_path), "/srv/v1/export").open_barrier(b"%s %s\n" % (CLIENT, HOME))
+    KernelNfsd(str(tmp_path), "/srv/v1/export", print).open_barrier(b"%s %s\n" % (CLIENT, HOME))
     assert list(cache.valid.values()) == [b"/t/home"]
 
 
@@ -74,7 +74,8 @@ def test_a_restarted_recorder_knows_the_paths(nfsd: KernelNfsd, cache: Cache, tm
 def test_in_a_later_generation_the_number_0_leads_only_other_clients_than_linux_to_the_root(
     cache: Cache, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: bytes | None, leads_to: str
 ) -> None:
-    nfsd, former, present = KernelNfsd(str(tmp_path), "/export", root=9), handle_key(0).encode(), handle_key(9).encode()
+    nfsd = KernelNfsd(str(tmp_path), "/export", print, root=9)
+    former, present = handle_key(0).encode(), handle_key(9).encode()
     clients = [ClientInfo("1", b"ESXi", "10.0.0.2", "confirmed", "4.1", 0)]
     clients += [] if name is None else [ClientInfo("2", name, "10.0.0.1", "confirmed", "4.2", 0)]
     monkeypatch.setattr(nfsd, "clients", lambda: clients)

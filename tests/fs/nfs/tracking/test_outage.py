@@ -78,7 +78,7 @@ def test_the_recorder_trusts_the_note_of_hactld_for_one_second(channel_file, tmp
     now_s = [500]
     monkeypatch.setattr(time, "clock_gettime", lambda clock: now_s[0])
     monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: now_s[0] * 10**9)
-    nfsd = KernelNfsd(str(tmp_path), "")
+    nfsd = KernelNfsd(str(tmp_path), "", print)
     assert not nfsd.reachable()
     Tracker("v1", tmp_path, tmp_path, NO_ROOM).note_admitting()
     assert nfsd.reachable()

@@ -1,7 +1,9 @@
 """The recorder renews the NFS leases of silent clients, and still knows how long they have been silent."""
 
+import errno
 import os
 import socket
+from unittest.mock import Mock
 
 import pytest
 
@@ -87,13 +89,21 @@ def test_a_dead_holder_leaves_the_record_after_two_minutes_of_proven_silence(is_
 
 
 def test_the_recorder_sees_when_a_client_last_sent_data(channel_file, tmp_path, monkeypatch):
-    nfsd = KernelNfsd(str(tmp_path), "")
+    nfsd = KernelNfsd(str(tmp_path), "", print)
     with connection(socket.AF_INET) as (client, server):
         monkeypatch.setattr(_connections, "NFS_PORT", server.getsockname()[1])
         before_s = nfsd.now_s()
         client.sendall(b"x")
         server.recv(1)
         assert before_s - 0.02 <= nfsd.received_s()["127.0.0.1"] <= nfsd.now_s()
+
+
+def test_each_new_failure_to_read_the_connections_is_logged_once(channel_file, tmp_path, monkeypatch):
+    missing, shortage, warnings = OSError(errno.ENOENT, "no module"), OSError(errno.EMFILE, "no descriptor"), []
+    monkeypatch.setattr(_connections, "dump", Mock(side_effect=[missing, missing, shortage, [], shortage]))
+    nfsd = KernelNfsd(str(tmp_path), "", warnings.append)
+    assert [nfsd.received_s() for _ in range(5)] == [{}] * 5
+    assert [text.rpartition("] ")[2] for text in warnings] == ["no module", "no descriptor", "no descriptor"]
 
 
 def test_the_list_of_clients_shows_the_true_silence():
@@ -124,6 +134,6 @@ def test_a_client_that_could_not_reopen_its_file_stays_on_the_record(channel_fil
     (entry := tmp_path / "nfsd/clients/1").mkdir(parents=True)
     state = f'type: open, access: {access}, deny: --, superblock: "fd:10:{file.stat().st_ino}", filename: "file"'
     (entry / "states").write_text(f"- 0x01: {{ {state} }}\n")
-    nfsd = KernelNfsd(str(tmp_path), str(tmp_path), fstype="ext4")
+    nfsd = KernelNfsd(str(tmp_path), str(tmp_path), print, fstype="ext4")
     assert nfsd.holding("1") is expected
     assert expected.must_reclaim(ClientInfo("1", A, "", "confirmed", "4.2", 0)) == (expected is not Holding.OPENS)
