@@ -6,6 +6,7 @@ import contextlib
 import errno
 import fcntl
 import logging
+import math
 import os
 import shutil
 import stat
@@ -35,6 +36,7 @@ _SHORTAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 _NO_CHECKPOINT = (errno.ENOTTY, errno.ENODEV)
 """From kernels before 5.14, and from an ext4 without a journal."""
+_THAW_POLL_S = 0.05
 
 _log = logging.getLogger(__name__)
 
@@ -147,10 +149,7 @@ class MountPoint:
                 self.check_writes()  # The disk may have been away before this process started.
                 if self._writes_failed:
                     raise NotPossible(self.spec.name, "writes to its disk failed", "it must be mounted again")
-                # An earlier hactl may have mounted it with other flags. `sync` waits for the next mount, because
-                # a remount of the file system itself would block until all dirty data is written.
-                _libc.mount("none", str(self.path), "none", _libc.MS_REMOUNT | _libc.MS_BIND | self._flags)
-                self._start_flusher()
+                self._protect_holes()  # An earlier hactld may have ended after it had stored new client rules.
                 self._journal.start()
                 self._make_directories()
                 return f"was mounted{self._report_unsafe_options()}"
@@ -213,15 +212,17 @@ class MountPoint:
         self.spec = spec
         self._protection = policy.protection(spec.fstype, os.uname().release, spec.access)
         if self.mounted() is Mounted.OURS:
-            if self._protection.mount_sync:
-                with Tolerated(errno.EBUSY):  # It is frozen, so the flusher must do until the next mount.
-                    self.write_through(True)
-            self._start_flusher()
+            self._protect_holes()
             self._make_directories()
 
+    def _protect_holes(self) -> None:
+        """A frozen file system refuses a remount, so this waits for the thaw. Until then, the old client rules hold."""
+        if self._protection.mount_sync:
+            _device.retry_busy(lambda: self.write_through(True), within_s=math.inf, poll_s=_THAW_POLL_S)
+        self._start_flusher()
+
     def _start_flusher(self) -> None:
-        protected = self._protection.mount_sync and self._is_synchronous()
-        if self._protection.flush_after and not protected:
+        if self._protection.flush_after and not self._protection.mount_sync:
             _flusher.start(self.spec.name, self._protection.flush_after, self._sync)
 
     def _sync(self) -> None:

@@ -115,6 +115,38 @@ def test_unsafe_options_of_the_superblock_are_overridden_or_else_reported(
     assert ["UNSAFE with data=writeback" in note for note in notes] == [mode == "data=writeback"] * 2
 
 
+@pytest.fixture
+def unprotected(spec, loop_device, tmp_path, monkeypatch):
+    """A mount whose clients need no `sync`, and the settings with which they do."""
+    monkeypatch.setattr("fs.mount._mount.SRV", tmp_path / "srv")
+    monkeypatch.setattr("fs.mount.durability.policy._LAST_ORDERED_EXT4", (0, 0))
+    spec = replace(spec, device=loop_device, adopted=True)
+    point = MountPoint(replace(spec, clients=("10.0.0.0/24,ro",)), tmp_path)
+    point.mount()
+    assert not is_synchronous(point)
+    yield point, replace(spec, clients=("10.0.0.0/24",))
+    point.thaw()
+    point.unmount(force=False)
+
+
+def is_synchronous(point):
+    return bool(os.statvfs(point.path).f_flag & os.ST_SYNCHRONOUS)
+
+
+def test_rules_that_need_sync_wait_until_a_frozen_file_system_has_been_remounted(unprotected, monkeypatch):
+    point, writable = unprotected
+    subprocess.run(["fsfreeze", "--freeze", point.path], check=True)
+    monkeypatch.setattr("fs.kernel._device.time.sleep", thaw := Mock(side_effect=lambda _: point.thaw()))
+    point.follow_exports(writable)
+    assert thaw.called and is_synchronous(point)
+
+
+def test_the_next_hactld_adds_the_sync_that_the_stored_rules_need(unprotected, tmp_path):
+    point, writable = unprotected
+    MountPoint(writable, tmp_path).mount()
+    assert is_synchronous(point)
+
+
 @pytest.mark.parametrize("percent", [0, 5])
 def test_the_space_guard_learns_what_ext4_reserves_for_root(spec, loop_device, tmp_path, monkeypatch, percent):
     subprocess.run(["tune2fs", "-m", str(percent), loop_device], check=True, capture_output=True)
