@@ -62,18 +62,26 @@ def test_the_last_of_repeated_default_options_applies():
     [
         '"a,".' * 12000 + "a = 1",
         'x = ["""\n#""", { ' + "a." * 12000 + "a = 1 }]",
-        "x = ['''\n#''', { " + "a." * 12000 + "a = 1 }]",
-        'x = ["""a"""", { ' + "a." * 12000 + "a = 1 }]",
         "".join(f"k{number}{'.a' * 31} = 1\n" for number in range(14000)),
     ],
-    ids=["commas in keys", "long string", "long literal string", "four quotes", "many keys"],
+    ids=["commas in keys", "long string", "many keys"],
 )
 def test_toml_that_would_exhaust_the_memory_does_not_reach_the_parser(text, monkeypatch):
     monkeypatch.delattr("tomllib.loads")
-    with pytest.raises(ValueError, match=r"nested more than|more than \d+ tables"):
+    with pytest.raises(ValueError, match=r"more than \d+ dots and brackets"):
         tables(text)
 
 
+@pytest.mark.parametrize(
+    "nested", [lambda depth: "x = " + "[\n" * depth + "]" * depth, lambda depth: "a." * depth + "a = 1"], ids=["[", "."]
+)
+def test_toml_may_be_nested_32_deep(nested):
+    assert tables(nested(32))
+    for depth in (33, 1000):
+        with pytest.raises(ValueError, match="nested more than 32 deep"):
+            tables(nested(depth))
+
+
 def test_dots_and_brackets_in_toml_strings_are_text():
-    content = "a.[" * 2000
+    content = "a.[" * 200
     assert tables(f'x = """\n{content}"""\ny = \'\'\'\n{content}\'\'\'') == {"x": content, "y": content}

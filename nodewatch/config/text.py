@@ -9,21 +9,11 @@ from typing import Any
 
 BYTES_MAX = 1 << 20
 DEPTH_MAX = 32
-"""Of nested arrays and inline tables, and of the parts of a dotted key."""
-STRUCTURE_MAX = 50_000
-"""Of dots and opening brackets in the whole file. tomllib needs up to 1 KiB for each."""
-_STRINGS_AND_COMMENTS = re.compile(
-    "|".join(
-        (
-            r'"""[^"\\]*(?:(?:\\[\s\S]|"(?!""))[^"\\]*)*(?:"{3,5})?',
-            r"'''[\s\S]*?(?:'{3,5}|\Z)",
-            r'"[^"\\\n]*(?:\\.[^"\\\n]*)*"?',
-            r"'[^'\n]*'?",
-            r"#[^\n]*",
-        )
-    )
-)
-"""The end of each string is optional, so that no attempt fails and is repeated further on."""
+"""Of the tables and arrays around a value."""
+_MARKS_PER_LINE_MAX, _MARKS_MAX = 1000, 20_000
+"""Of dots and opening brackets, also in strings and comments. tomllib needs up to 1 KiB for each, and its time and
+memory grow with the square of a dotted key's length. The largest cluster has fewer than 1000 in its list of nodes."""
+_TOO_DEEP = f"values are nested more than {DEPTH_MAX} deep", "remove the extra brackets or dots"
 
 
 class BadText(ValueError):
@@ -53,23 +43,26 @@ def decoded(data: bytes) -> str:
 
 def tables(text: str) -> dict[str, Any]:
     """Raises BadText."""
-    _refuse_deep(text)
+    marks = [sum(map(line.count, ".[{")) for line in text.split("\n")]
+    if max(marks) > _MARKS_PER_LINE_MAX:
+        problem = f"it has more than {_MARKS_PER_LINE_MAX} dots and brackets"
+        raise BadText(marks.index(max(marks)) + 1, problem, "split the line, or remove the extra ones")
+    if sum(marks) > _MARKS_MAX:
+        raise BadText(0, f"it has more than {_MARKS_MAX} dots and brackets", "check that this is the right file")
     try:
-        return tomllib.loads(text)
-    except (ValueError, RecursionError) as error:  # A number with thousands of digits raises a plain ValueError.
+        document = tomllib.loads(text)
+    except RecursionError:
+        raise BadText(0, *_TOO_DEEP) from None
+    except ValueError as error:  # A number with thousands of digits raises no TOMLDecodeError.
         found = re.search(r"at line (\d+)", str(error))
         raise BadText(int(found[1]) if found else 0, f"not valid TOML: {error}", "correct the syntax") from None
+    if _is_deeper(document, DEPTH_MAX + 1):
+        raise BadText(0, *_TOO_DEEP)
+    return document
 
 
-def _refuse_deep(text: str) -> None:
-    """tomllib recurses for each bracket, and its time and memory grow with the square of a dotted key's length."""
-    depth, structure = 0, _STRINGS_AND_COMMENTS.sub(lambda found: "\n" * found[0].count("\n"), text)
-    for number, bare in enumerate(structure.split("\n"), start=1):
-        deepest = max(key.count(".") for key in bare.split(","))
-        for bracket in re.findall(r"[][{}]", bare):
-            depth += 1 if bracket in "[{" else -1
-            deepest = max(deepest, depth)
-        if deepest > DEPTH_MAX:
-            raise BadText(number, f"values are nested more than {DEPTH_MAX} deep", "remove the extra brackets or dots")
-    if sum(map(structure.count, ".[{")) > STRUCTURE_MAX:
-        raise BadText(0, f"it has more than {STRUCTURE_MAX} tables and arrays", "check that this is the right file")
+def _is_deeper(value: object, levels: int) -> bool:
+    if not isinstance(value, dict | list):
+        return False
+    parts = value.values() if isinstance(value, dict) else value
+    return not levels or any(_is_deeper(part, levels - 1) for part in parts)

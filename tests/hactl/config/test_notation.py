@@ -80,7 +80,7 @@ def test_a_file_loads_or_gets_its_cause(name, code, cause, tmp_path):
     (tmp_path / "hactl.toml").write_bytes(data)
     result = run("config", "check", str(tmp_path / "hactl.toml"))
     assert (result.exit_code, cause in result.output) == (code, True), result.output
-    assert code != 2 or f"{tmp_path}/hactl.toml: line " in result.output
+    assert code != 2 or f"{tmp_path}/hactl.toml: {'' if name == 'nested' else 'line '}" in result.output
 
 
 def test_windows_line_ends_mean_the_same(tmp_path):
