@@ -10,6 +10,7 @@ from hactl.errors import ConfigFileError
 from nodewatch.config._identity import this_node
 from nodewatch.config.cluster import ClusterConfig, ConfigError
 from nodewatch.config.parser import parse_config
+from nodewatch.config.rules import split_endpoint
 from nodewatch.config.text import BYTES_MAX, BadText, decoded
 
 
@@ -37,9 +38,9 @@ class Config:
         """Where to listen for scrapes, or None for nowhere."""
         if self.cluster.metrics_listen is None:
             return None
-        address, _, port = self.cluster.metrics_listen.rpartition(":")
+        address, port = split_endpoint(self.cluster.metrics_listen)
         own = next(node.address for node in self.cluster.nodes if node.name == self.me)
-        return address.strip("[]") or own, int(port)
+        return address or own, port
 
     @property
     def numbers(self) -> dict[str, int]:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import Any
+from urllib.parse import urlsplit
 
 from nodewatch.config.cluster import BUILTIN, ENGINES, LINK_KINDS, MACVLAN, STORAGE_PAUSE_S
 from nodewatch.config.options import LEVELS, OPTION, OURS, RESERVATION, Wrong, parse_window
@@ -87,16 +88,17 @@ def _addresses(value: Any) -> tuple[str, ...]:
     return tuple(_valid(found, 1 <= len(found) <= LINKS_MAX))
 
 
+def split_endpoint(text: str) -> tuple[str | None, int]:
+    """Splits `ADDRESS:PORT`, `[ADDRESS]:PORT` or `:PORT`. Raises ValueError."""
+    parts = urlsplit(f"//{text}")
+    if parts.netloc != text or parts.username is not None or not parts.port:
+        raise ValueError(text)
+    return parts.hostname, parts.port
+
+
 def _endpoint(value: Any) -> Any:
-    host, colon, port = value.rpartition(":")
-    if colon and not host:
-        host = "127.0.0.1"  # stands for the node's own address, which the file gives elsewhere
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        raise ValueError(value)
-    ipaddress.ip_address(host)
-    return _valid(value, port.isdigit() and 0 < int(port) < 65536)
+    address, _ = split_endpoint(_valid(value, isinstance(value, str)))
+    return _valid(value, address is None or ipaddress.ip_address(address))
 
 
 _AGENT = {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from enum import Enum
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 _LINUX = b"Linux NFSv4."
 _STATE = re.compile(r"^- \S+: \{ type: (.*)", re.MULTILINE)
@@ -39,10 +40,11 @@ def parse_info(entry: str, info: str) -> ClientInfo:
     if "name" not in fields:
         raise ValueError(f"a client's info has no name: {info!r}")
     silent_s = fields.get("seconds from last renew", "")
+    address = urlsplit("//" + fields.get("address", "").strip('"')).hostname or ""
     return ClientInfo(
         entry=entry,
         name=_unescape(fields["name"]),
-        address=fields.get("address", "").strip('"').rpartition(":")[0].strip("[]").partition("%")[0],
+        address=address.partition("%")[0],
         status=fields.get("status", ""),
         version=f"4.{fields.get('minor version', '?')}",
         silent_s=int(silent_s) if silent_s.isdecimal() else None,

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from nodewatch.config.cluster import ConfigError
 from nodewatch.config.parser import VOTERS_MAX, parse_config
+from nodewatch.config.rules import split_endpoint
 from nodewatch.config.timing import Timing
 from nodewatch.wire.frames import HEADER_BYTES, TAG_BYTES
 from nodewatch.wire.heartbeat import NodeStatus, PeerEntry, Pulse, RevocationOrder, encode_heartbeat, encode_status
@@ -25,6 +26,11 @@ def test_all_sections_are_read() -> None:
     text = GOOD + '[timing]\noverdue_ms = 900\n[network]\nport = 99\n[metrics]\nlisten = "10.77.1.11:9747"\n'
     config = parse_config(text)
     assert (config.timing.overdue_ms, config.port, config.metrics_listen) == (900, 99, "10.77.1.11:9747")
+
+
+@pytest.mark.parametrize(("host", "address"), [("", None), ("10.0.0.1", "10.0.0.1"), ("[fd00::1]", "fd00::1")])
+def test_metrics_listen_on_the_own_address_or_on_one_of_either_family(host: str, address: str | None) -> None:
+    assert split_endpoint(parse_config(f'{GOOD}[metrics]\nlisten = "{host}:9747"').metrics_listen) == (address, 9747)
 
 
 def test_this_node_is_the_one_named_like_the_host_or_like_this() -> None:
@@ -80,7 +86,10 @@ def test_a_wrong_file_is_refused_with_line_and_field(old: str, new: str, line: i
         ("[network]\nport = 0\n", "[network] port"),
         ("[network]\nports = 1\n", "[network] ports"),
         ('[metrics]\nlisten = "everywhere"\n', "[metrics] listen"),
-        ('[metrics]\nlisten = "10.0.0.1:0"\n', "[metrics] listen"),
+        *(
+            (f"[metrics]\nlisten = {value}\n", "[metrics] listen")
+            for value in ('"10.0.0.1:0"', '":65536"', '"::1:80"', '"host:80"', '":80/metrics"', '"a@10.0.0.1:80"', "80")
+        ),
         ("[volumes]\n", "[volumes]"),
         ("[[timing]]\n", "[timing]"),
     ],
