@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import os
 import platform
 import struct
+
+from fs.kernel._libc import syscall
 
 SET, EXIT = 0xB7, 0x95
 _SYSCALL = {"x86_64": 321, "aarch64": 280, "riscv64": 280, "ppc64le": 361, "s390x": 351}
 _PROG_LOAD = 5
 _ATTRIBUTES = 128
 """Bytes, the unknown ones 0."""
-_LIBC = ctypes.CDLL(None, use_errno=True)
 _INSTRUCTION = struct.Struct("=BBhi")
 
 
@@ -26,10 +26,7 @@ def bpf(command: int, attributes: bytes) -> int:
     number = _SYSCALL.get(platform.machine())
     if number is None:
         raise OSError(errno.ENOSYS, f"no bpf(2) known for {platform.machine()}")
-    found = _LIBC.syscall(number, command, ctypes.create_string_buffer(attributes, _ATTRIBUTES), _ATTRIBUTES)
-    if found < 0:
-        raise OSError(ctypes.get_errno(), f"bpf(2): {os.strerror(ctypes.get_errno())}")
-    return int(found)
+    return syscall(number, command, ctypes.create_string_buffer(attributes, _ATTRIBUTES), _ATTRIBUTES)
 
 
 def load_program(kind: int, code: bytes, attach_type: int = 0) -> int:

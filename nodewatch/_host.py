@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import logging
 import os
 import re
@@ -11,6 +10,8 @@ import struct
 import sys
 import time
 from contextlib import suppress
+
+from fs.kernel import _libc
 
 _log = logging.getLogger(__name__)
 
@@ -23,8 +24,6 @@ _PRIORITY_INFO = 6
 _PLACEHOLDER = re.compile(r"(?:(\w+)=)?%")
 _FIELD_BYTES_MAX = 50_000
 _PRIORITY = 10
-_MCL_CURRENT = 1
-_MCL_ONFAULT = 4
 
 
 class StartError(Exception):
@@ -97,24 +96,25 @@ def enable_realtime() -> None:
                 os.sched_setscheduler(int(thread), os.SCHED_RR, os.sched_param(_PRIORITY))
     except OSError as error:
         _log.info("cannot enable real-time scheduling: %s", error.strerror)
-    # Without ONFAULT, the kernel would allocate the whole stack of each thread.
-    if ctypes.CDLL(None, use_errno=True).mlockall(_MCL_CURRENT | _MCL_ONFAULT) != 0:
-        _log.info("cannot lock memory: %s", os.strerror(ctypes.get_errno()))
+    try:
+        _libc.mlockall(_libc.MCL_CURRENT | _libc.MCL_ONFAULT)  # Without ONFAULT, it would allocate whole stacks.
+    except OSError as error:
+        _log.info("cannot lock memory: %s", error.strerror)
     lock_code()
 
 
 def lock_code() -> None:
     """Reads and locks all files that are mapped now. Otherwise code that has not run yet would wait for the system
     disk, with the interpreter lock held. Processes share these pages."""
-    mlock = ctypes.CDLL(None, use_errno=True).mlock
     with open("/proc/self/maps", errors="replace") as maps:
         mappings = [line.split(maxsplit=5) for line in maps]
-    for addresses, access, _, _, inode, *_ in mappings:
-        start, end = (int(address, 16) for address in addresses.split("-"))
-        is_code = inode != "0" and access.startswith("r") and access.endswith("p")
-        if is_code and mlock(ctypes.c_void_p(start), ctypes.c_size_t(end - start)) != 0:
-            _log.info("cannot lock the code in memory: %s", os.strerror(ctypes.get_errno()))
-            return
+    try:
+        for addresses, access, _, _, inode, *_ in mappings:
+            start, end = (int(address, 16) for address in addresses.split("-"))
+            if inode != "0" and access.startswith("r") and access.endswith("p"):
+                _libc.mlock(start, end - start)
+    except OSError as error:
+        _log.info("cannot lock the code in memory: %s", error.strerror)
 
 
 def notify_systemd(state: str) -> None:

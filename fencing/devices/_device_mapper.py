@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 from pathlib import Path
 
 from fencing.errors import is_shortage
+from fs.mount import _dm
 
 SYS_BLOCK = Path("/sys/class/block")
 _MULTIPATH = "mpath-"
 _PARTITION = re.compile(r"part(\d+)-mpath-")
 _FAILED_PATH = re.compile(r" (\d+:\d+) F ")
-_STATUS = ("dmsetup", "status", "--target", "multipath")
-_STATUS_S = 5.0
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 """No text in sysfs is longer."""
 
@@ -55,17 +53,13 @@ def paths_of(name: str) -> list[str]:
     return _names(SYS_BLOCK / name / "slaves")
 
 
-def failed_paths() -> frozenset[str]:
-    """Numbers ("8:16") of the paths of all maps that multipathd, or an I/O error, took out of use."""
+def failed_paths(name: str) -> frozenset[str]:
+    """Numbers ("8:16") of the paths of a map that multipathd, or an I/O error, took out of use."""
     try:
-        done = subprocess.run(_STATUS, capture_output=True, text=True, check=False, timeout=_STATUS_S)
-    except (OSError, subprocess.TimeoutExpired):
+        found = _dm.status(dm_name(name))
+    except OSError:
         return frozenset()  # without it only the kernel's SCSI layer tells
-    return parse_failed(done.stdout)
-
-
-def parse_failed(status: str) -> frozenset[str]:
-    return frozenset(_FAILED_PATH.findall(status))
+    return frozenset(_FAILED_PATH.findall(found[2] if found else ""))
 
 
 def holders_of(name: str) -> list[str]:

@@ -342,11 +342,10 @@ def wwid(device: str) -> str:
 def path_states(devices: Iterable[str]) -> dict[str, dict[str, str]]:
     """Of each disk, its paths by kernel name, and what is wrong with each ("" = it works). Waits for no path."""
     found: dict[str, dict[str, str]] = {}
-    failed: frozenset[str] | None = None
     for device in devices:
         name = os.path.basename(os.path.realpath(device))
         if _device_mapper.is_multipath(name):
-            failed = _device_mapper.failed_paths() if failed is None else failed
+            failed = _device_mapper.failed_paths(name)
             found[device] = {path: _path_trouble(path, failed) for path in _device_mapper.paths_of(name)}
         elif name.startswith("nvme"):
             found[device] = {each: _wrong(controller_state(each), "live") for each in controllers(device)}

@@ -27,6 +27,7 @@ from fencing.devices._sgutils import SgPort
 from fencing.errors import NotDelivered, OutcomeUnknown
 from fencing.model import show_key
 from fencing.port import READS, ForwardingPort, ReservationPort
+from fs.kernel._atomic_file import write_atomic
 
 RUN = Path("/run/hactl")
 ANSWER_S = 1.5
@@ -169,12 +170,8 @@ class BlockPaths:
 
 def note_key(wwid: str, key: int) -> None:
     """Record the key that the paths of a disk have, for `_pathgate.py`; lost with the boot, as the handle is."""
-    folder = RUN / "keys"
-    folder.mkdir(parents=True, exist_ok=True)
-    path = folder / _file_name(wwid)
-    draft = path.with_name(f".{path.name}.{os.getpid()}.{threading.get_ident()}")
-    draft.write_text(json.dumps({"wwid": wwid, "key": show_key(key)}) + "\n")
-    draft.replace(path)
+    note = json.dumps({"wwid": wwid, "key": show_key(key)}) + "\n"
+    write_atomic(RUN / "keys" / _file_name(wwid), note, stable=False, shared=True)
 
 
 def noted_key(wwid: str) -> int | None:

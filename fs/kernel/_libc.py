@@ -1,6 +1,7 @@
 """System calls that Python 3.11 lacks, or wraps in many others. Failure raises OSError.
 
 Python defines some calls, such as `os.pidfd_open`, only if its build host had them. Those are here too.
+`fencing` and `nodewatch` may import this module.
 """
 
 from __future__ import annotations
@@ -32,15 +33,18 @@ _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_READ, _PR_CAPBSET_DROP, _PR_SET
 _CAPABILITY_VERSION = 0x20080522
 _SO_ATTACH_FILTER, SO_ATTACH_REUSEPORT_CBPF = 26, 51
 _AT_EMPTY_PATH, _HANDLE_BYTES_MAX = 0x1000, 128
+_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+MCL_CURRENT, MCL_ONFAULT = 1, 4
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
-_libc.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
-_libc.setns.argtypes = [ctypes.c_int, ctypes.c_int]
-_libc.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
-_libc.open_by_handle_at.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int]
-_libc.unshare.argtypes = [ctypes.c_int]
-_libc.prctl.argtypes = [ctypes.c_int, *[ctypes.c_ulong] * 4]
+LIBC = ctypes.CDLL(None, use_errno=True)
+"""The only handle of the C library in the product."""
+LIBC.mount.argtypes = [ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_char_p]
+LIBC.umount2.argtypes = [ctypes.c_char_p, ctypes.c_int]
+LIBC.setns.argtypes = [ctypes.c_int, ctypes.c_int]
+LIBC.sync_file_range.argtypes = [ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint]
+LIBC.open_by_handle_at.argtypes = [ctypes.c_int, ctypes.c_char_p, ctypes.c_int]
+LIBC.unshare.argtypes = [ctypes.c_int]
+LIBC.prctl.argtypes = [ctypes.c_int, *[ctypes.c_ulong] * 4]
 
 
 def _check(result: int, path: str | None = None) -> None:
@@ -49,28 +53,28 @@ def _check(result: int, path: str | None = None) -> None:
         raise OSError(number, os.strerror(number), path)
 
 
-def _syscall(*arguments: int | bytes | None) -> int:
-    result = int(_libc.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
+def syscall(*arguments: int | bytes | ctypes.Array[ctypes.c_char] | None) -> int:
+    result = int(LIBC.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
     _check(min(result, 0))
     return result
 
 
 def mount(source: str, target: str, fstype: str, flags: int = 0, data: str = "") -> None:
-    _check(_libc.mount(source.encode(), target.encode(), fstype.encode(), flags, data.encode()), target)
+    _check(LIBC.mount(source.encode(), target.encode(), fstype.encode(), flags, data.encode()), target)
 
 
 def umount(target: str, flags: int = 0) -> None:
-    _check(_libc.umount2(target.encode(), flags), target)
+    _check(LIBC.umount2(target.encode(), flags), target)
 
 
 def setns(fd: int, kind: int) -> None:
     """Moves the calling *thread* into a namespace."""
-    _check(_libc.setns(fd, kind))
+    _check(LIBC.setns(fd, kind))
 
 
 def unshare(flags: int) -> None:
     """Gives the calling *thread* new namespaces."""
-    _check(_libc.unshare(flags))
+    _check(LIBC.unshare(flags))
 
 
 def become_for_files(uid: int, gid: int, groups: tuple[int, ...]) -> None:
@@ -79,10 +83,10 @@ def become_for_files(uid: int, gid: int, groups: tuple[int, ...]) -> None:
     If the number of that system call is unknown, the thread goes without the supplementary groups."""
     if (number := _SETGROUPS.get(os.uname().machine)) is not None:
         listed = (ctypes.c_uint * len(groups))(*groups)
-        _check(_libc.syscall(ctypes.c_long(number), ctypes.c_long(len(groups)), listed))
+        _check(LIBC.syscall(ctypes.c_long(number), ctypes.c_long(len(groups)), listed))
     elif not set(os.getgroups()) <= {gid, *groups}:
         raise PermissionError(errno.EPERM, "cannot leave the supplementary groups of hactld on this architecture")
-    for change, wanted in ((_libc.setfsgid, gid), (_libc.setfsuid, uid)):
+    for change, wanted in ((LIBC.setfsgid, gid), (LIBC.setfsuid, uid)):
         change(ctypes.c_uint(wanted))
         if change(ctypes.c_uint(wanted)) % 2**32 != wanted:  # They report no errors, and return the previous value.
             raise PermissionError(errno.EPERM, f"cannot take the identity {uid}:{gid}")
@@ -91,34 +95,47 @@ def become_for_files(uid: int, gid: int, groups: tuple[int, ...]) -> None:
 def become_unprivileged(user: int) -> None:
     """Gives a process with one thread this user ID and group ID, no capabilities, and no way to regain any."""
     capability = 0
-    while _libc.prctl(_PR_CAPBSET_READ, capability, 0, 0, 0) >= 0:
-        _check(_libc.prctl(_PR_CAPBSET_DROP, capability, 0, 0, 0))
+    while LIBC.prctl(_PR_CAPBSET_READ, capability, 0, 0, 0) >= 0:
+        _check(LIBC.prctl(_PR_CAPBSET_DROP, capability, 0, 0, 0))
         capability += 1
     os.setgroups([])
     os.setresgid(user, user, user)
     os.setresuid(user, user, user)
     # A change of the user keeps the inheritable set, and with some securebits also the others.
-    _check(_libc.capset((ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)()))
-    _check(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
-    _check(_libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0))
+    _check(LIBC.capset((ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0), (ctypes.c_uint32 * 6)()))
+    _check(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+    _check(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0))
 
 
 def signal_at_parents_end(number: int) -> None:
     """Asks for a signal when the *thread* that started this process ends. A change of the user cancels that."""
-    _check(_libc.prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0))
+    _check(LIBC.prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0))
+
+
+def mlockall(flags: int) -> None:
+    _check(LIBC.mlockall(flags))
+
+
+def mlock(address: int, length: int) -> None:
+    _check(LIBC.mlock(ctypes.c_void_p(address), ctypes.c_size_t(length)))
+
+
+def exchange(first: os.PathLike[str], second: os.PathLike[str]) -> None:
+    """Swaps the names of two files atomically."""
+    _check(LIBC.renameat2(_AT_FDCWD, os.fsencode(first), _AT_FDCWD, os.fsencode(second), _RENAME_EXCHANGE), str(second))
 
 
 def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
     """Mounts and unmounts without a mount point (fsopen(2)), so nothing stays mounted if the process is killed."""
-    with Descriptor(_syscall(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)) as context:
-        _syscall(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
+    with Descriptor(syscall(_FSOPEN, fstype.encode(), _FSOPEN_CLOEXEC)) as context:
+        syscall(_FSCONFIG, context, _SET_STRING, b"source", os.fsencode(source), 0)
         for flag in flags:
-            _syscall(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
-        _syscall(_FSCONFIG, context, _CREATE, None, None, 0)
+            syscall(_FSCONFIG, context, _SET_FLAG, flag.encode(), None, 0)
+        syscall(_FSCONFIG, context, _CREATE, None, None, 0)
 
 
 def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
-    fd = int(_libc.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
+    fd = int(LIBC.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
     _check(min(fd, 0))
     return fd
 
@@ -126,50 +143,50 @@ def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
 def handle_of(file: int) -> tuple[int, bytes]:
     """Returns what `open_by_handle` needs."""
     found = ctypes.create_string_buffer(struct.pack("=I", _HANDLE_BYTES_MAX), 8 + _HANDLE_BYTES_MAX)
-    _check(_libc.name_to_handle_at(file, b"", found, ctypes.byref(ctypes.c_int()), _AT_EMPTY_PATH))
+    _check(LIBC.name_to_handle_at(file, b"", found, ctypes.byref(ctypes.c_int()), _AT_EMPTY_PATH))
     length, kind = struct.unpack_from("=Ii", found)
     return kind, found.raw[8 : 8 + length]
 
 
 def inotify_init() -> int:
-    fd = int(_libc.inotify_init1(os.O_CLOEXEC))
+    fd = int(LIBC.inotify_init1(os.O_CLOEXEC))
     _check(min(fd, 0))
     return fd
 
 
 def inotify_add_watch(fd: int, path: str, mask: int) -> int:
-    watch = int(_libc.inotify_add_watch(fd, os.fsencode(path), ctypes.c_uint32(mask)))
+    watch = int(LIBC.inotify_add_watch(fd, os.fsencode(path), ctypes.c_uint32(mask)))
     _check(min(watch, 0), path)
     return watch
 
 
 def pidfd_open(pid: int) -> FileIO:
-    return FileIO(_syscall(_PIDFD_OPEN, pid, 0))
+    return FileIO(syscall(_PIDFD_OPEN, pid, 0))
 
 
 def pidfd_send_signal(process: FileIO, number: int) -> None:
-    _syscall(_PIDFD_SEND_SIGNAL, process.fileno(), number, None, 0)
+    syscall(_PIDFD_SEND_SIGNAL, process.fileno(), number, None, 0)
 
 
 def pidfd_getfd(process: FileIO, fd: int) -> int:
     """Returns a duplicate of another process's descriptor."""
-    return _syscall(_PIDFD_GETFD, process.fileno(), fd, 0)
+    return syscall(_PIDFD_GETFD, process.fileno(), fd, 0)
 
 
 def memfd_create(name: str, *, inheritable: bool = False) -> int:
-    fd = int(_libc.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
+    fd = int(LIBC.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
     _check(min(fd, 0))
     return fd
 
 
 def disconnect(connection: socket.socket) -> None:
     """Resets a TCP connection for all processes that share the socket, by connecting it to AF_UNSPEC."""
-    _libc.connect(connection.fileno(), bytes(16), 16)
+    LIBC.connect(connection.fileno(), bytes(16), 16)
 
 
 def ioctl_in_place(fd: int, request: int, buffer: bytearray) -> None:
     """With a buffer of more than 1 KiB, `fcntl.ioctl` keeps the GIL, so a call that waits would stop all threads."""
-    _check(min(_libc.ioctl(fd, ctypes.c_ulong(request), ctypes.byref(ctypes.c_char.from_buffer(buffer))), 0))
+    _check(min(LIBC.ioctl(fd, ctypes.c_ulong(request), ctypes.byref(ctypes.c_char.from_buffer(buffer))), 0))
 
 
 def file_identity(file: int) -> tuple[int, bytes]:
@@ -191,17 +208,17 @@ def set_attributes(file: int, *, flags: int = 0, without: int = 0, project: int 
 
 def quotactl(command: int, device: str, owner: int, argument: bytes) -> bytes:
     buffer = ctypes.create_string_buffer(argument, len(argument))
-    _check(_libc.quotactl(ctypes.c_uint(command), os.fsencode(device), owner, buffer), device)
+    _check(LIBC.quotactl(ctypes.c_uint(command), os.fsencode(device), owner, buffer), device)
     return buffer.raw
 
 
 def syncfs(fd: int) -> None:
-    _check(_libc.syncfs(fd))
+    _check(LIBC.syncfs(fd))
 
 
 def write_back(fd: int) -> None:
     """Writes the dirty pages of a file and waits for them, but does not flush the disk's cache."""
-    _check(_libc.sync_file_range(fd, 0, 0, _WAIT_BEFORE_WRITE_WAIT_AFTER))
+    _check(LIBC.sync_file_range(fd, 0, 0, _WAIT_BEFORE_WRITE_WAIT_AFTER))
 
 
 def read_text(path: str | os.PathLike[str]) -> str:

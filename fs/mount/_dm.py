@@ -1,5 +1,8 @@
 """Device-mapper by its ioctls (linux/dm-ioctl.h). A mirror has nine devices, and two are looked at ten times a second:
-too much for a process of dmsetup each. Without a cookie, udev's rules start no program for them."""
+too much for a process of dmsetup each. Without a cookie, udev's rules start no program for them.
+
+dmsetup is left only among LVM's tools (`stack.py`), where a removal must wait until udev has removed the links.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ from fs.kernel._libc import ioctl_in_place
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
 _TARGET = struct.Struct("=QQiI16s")
 _BUFFER_BYTES = 2048
+"""It holds the status of a multipath device with some 60 paths. A longer one reads as empty."""
 _LISTED = struct.Struct("=QI")
 CONTROL = "/dev/mapper/control"
 _LIST, _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE = 2, 3, 4, 6, 9, 12, 14

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import signal
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.errors import FsError, NotConfirmed, NotPossible
+from fs.errors import FsError, NotConfirmed, NotPossible, Tolerated
 from fs.kernel import _device, _libc, mountinfo
 from fs.kernel._mode_loans import without_loans
 from fs.kernel._tools import run
 from fs.model import VolumeSpec
-from fs.mount import snapshots, superblock
+from fs.mount import _dm, snapshots, superblock
 from fs.mount._mount import SRV, read_superblock
 from fs.mount.durability import mount_options
 from fs.mount.snapshots import Group, Snapshot
@@ -25,7 +26,6 @@ MAKE_WITHIN_S = 30.0
 _FLUSH_WITHIN_S = 300.0
 _KILL_WITHIN_S = 5.0
 _POLL_S = 0.1
-_LOOK_EVERY_S = 30.0
 
 
 class Snapshots:
@@ -36,8 +36,6 @@ class Snapshots:
         self._spec = spec
         self._stack = stack
         self._prefix = f"{stack.name}-"
-        self._full: frozenset[str] = frozenset()
-        self._look_again_s = 0.0
 
     def look(self) -> Group:
         """Reads the disks. They are this node's while the volume is mounted, and the same thread unmounts it."""
@@ -121,11 +119,10 @@ class Snapshots:
             run(self._spec.name, *command, within_s=MAKE_WITHIN_S)
         except FsError:
             suspended = [name for name, so in _device.mapped(self._prefix).items() if so]
-            if suspended:
-                run(self._spec.name, "dmsetup", "resume", *sorted(suspended, key=is_lower, reverse=True))
+            for name in sorted(suspended, key=is_lower, reverse=True):
+                with Tolerated(errno.ENXIO):
+                    _dm.resume(name)
             raise
-        finally:
-            self._look_again_s = 0.0
 
     def mount(self, name: str) -> str:
         """The newest one if none is named. Returns which."""
@@ -205,14 +202,10 @@ class Snapshots:
         try:
             for name in unfinished:
                 self._change(self._stack.remove_unfinished(name))
-            if names and time.monotonic() >= self._look_again_s:
-                status = run(self._spec.name, "dmsetup", "status", "--target", "snapshot")
-                self._full = snapshots.full(status, self._prefix)
-                self._look_again_s = time.monotonic() + _LOOK_EVERY_S
-        except FsError as failed:
+            lost = [name for name in names if snapshots.is_lost(_dm.status(self._prefix + name))]
+        except (FsError, OSError) as failed:
             return 0, str(failed)
-        good = [name for name in names if name not in self._full]
-        lost = [name for name in names if name in self._full]
+        good = [name for name in names if name not in lost]
         trouble = (
             f"snapshot {', '.join(lost)} ran full and is unusable: remove it, or create the next one" if lost else ""
         )

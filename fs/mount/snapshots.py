@@ -129,10 +129,9 @@ def sort_out(mapped: Iterable[str]) -> tuple[list[str], list[str]]:
     return [name for name in named if name + _COPIES in there], [name for name in named if name + _COPIES not in there]
 
 
-def full(status: str, prefix: str) -> frozenset[str]:
-    """Those that are lost, from the output of `dmsetup status`. It has `USED/SIZE` for the others."""
-    found = re.findall(rf"^{re.escape(prefix)}(\S+): \d+ \d+ snapshot (?!\d+/)", status, re.MULTILINE)
-    return frozenset(found)
+def is_lost(status: tuple[str, int, str] | None) -> bool:
+    """Takes the result of `_dm.status`, which has `USED/SIZE` for a snapshot that still works."""
+    return status is not None and re.match(r"snapshot (?!\d+/)", status[2]) is not None
 
 
 def is_name(text: str) -> bool:

@@ -8,6 +8,7 @@ import os
 import pwd
 import socket
 
+from fs.kernel._libc import LIBC
 from fs.names import _idmap, _sources
 from fs.names.subjects import Fact, IdentityKind, LookupResult, about_host
 from fs.rules.table import client_address
@@ -19,7 +20,6 @@ _NO_SUCH_ADDRESS = (1, 4)
 _GROUPS_MAX = 8192
 """The kernel refuses a longer list (`unix_gid_parse` in net/sunrpc/svcauth_unix.c)."""
 
-_libc = ctypes.CDLL(None)
 _mapper = _idmap.IdMapper()
 
 
@@ -78,15 +78,15 @@ class _Lookup:
         group = netgroup.encode()
 
         def listed(*hosts: str) -> Fact:
-            return next(((host,) for host in hosts if _libc.innetgr(group, host.encode(), None, None)), ())
+            return next(((host,) for host in hosts if LIBC.innetgr(group, host.encode(), None, None)), ())
 
         if found := listed(address):
             return found
         names = [each for name in self._names(address) for each in (name, name.partition(".")[0])]
         if found := listed(*names):
             return found
-        opened = _libc.setnetgrent(group)
-        _libc.endnetgrent()
+        opened = LIBC.setnetgrent(group)
+        LIBC.endnetgrent()
         if opened:
             return listed(address, *names)  # An outage may have ended meanwhile.
         self._fail("the netgroup does not exist, or its database does not answer")
@@ -102,7 +102,7 @@ class _Lookup:
             return ()
         name, groups, count = os.fsencode(user.pw_name), (ctypes.c_uint * _GROUPS_MAX)(), ctypes.c_int(_GROUPS_MAX)
         self._fail(_sources.group_list_failure(name))
-        _libc.getgrouplist(name, ctypes.c_uint(user.pw_gid), groups, ctypes.byref(count))
+        LIBC.getgrouplist(name, ctypes.c_uint(user.pw_gid), groups, ctypes.byref(count))
         return tuple(map(str, groups[: count.value]))
 
     def _id(self, name: bytes, *, group: bool) -> Fact:

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from fs.kernel._libc import LIBC
+
 _CONFIG = Path("/etc/nsswitch.conf")
 _REMOTE = frozenset(("dns", "hesiod", "ldap", "nis", "nisplus", "compat", "sss", "winbind", "resolve"))
 """Other sources, such as mdns4_minimal, call themselves unavailable in normal operation."""
@@ -26,11 +28,9 @@ _HOST_TRY_AGAIN = 2
 _RESULT_WORDS, _BUFFER_BYTES = 32, 64 << 10
 _NO_GROUP = 2**32 - 1
 
-_libc = ctypes.CDLL(None)
-_libc.malloc.restype = ctypes.c_void_p
-_libc.free.argtypes = [ctypes.c_void_p]
-_libc.__errno_location.restype = ctypes.c_void_p
-_libc.__h_errno_location.restype = ctypes.c_void_p
+LIBC.malloc.restype = ctypes.c_void_p
+LIBC.__errno_location.restype = ctypes.c_void_p
+LIBC.__h_errno_location.restype = ctypes.c_void_p
 
 
 def host_failure(name: str, *, found: bool) -> str:
@@ -60,10 +60,10 @@ def group_list_failure(user: bytes) -> str:
     for source, function in _functions("group", "initgroups_dyn"):
         if source in _REMOTE:
             used, size = ctypes.c_long(0), ctypes.c_long(_BUFFER_BYTES // ctypes.sizeof(ctypes.c_uint))
-            groups = ctypes.c_void_p(_libc.malloc(_BUFFER_BYTES))  # The module may reallocate it.
+            groups = ctypes.c_void_p(LIBC.malloc(_BUFFER_BYTES))  # The module may reallocate it.
             output = ctypes.byref(used), ctypes.byref(size), ctypes.byref(groups)
             status = function(user, ctypes.c_uint(_NO_GROUP), *output, ctypes.c_long(-1), ctypes.byref(ctypes.c_int()))
-            _libc.free(groups)
+            LIBC.free(groups)
             if status < _NOT_FOUND:
                 return _down(source, "group")
     return ""
@@ -100,7 +100,7 @@ def _functions(database: str, name: str) -> Iterator[tuple[str, Any]]:
 
 def _status(function: Any, *key: object, hosts: bool = False) -> int:
     """The modules expect pointers to the thread's own errno and h_errno, as the C library passes them."""
-    error, host_error = (ctypes.c_int.from_address(at()) for at in (_libc.__errno_location, _libc.__h_errno_location))
+    error, host_error = (ctypes.c_int.from_address(at()) for at in (LIBC.__errno_location, LIBC.__h_errno_location))
     result, buffer = (ctypes.c_void_p * _RESULT_WORDS)(), ctypes.create_string_buffer(_BUFFER_BYTES)
     errors = map(ctypes.byref, (error, host_error) if hosts else (error,))
     error.value = host_error.value = 0

@@ -11,19 +11,18 @@ Writes are still atomic there, but they can fail when it is full. All functions 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from fs.kernel._atomic_file import flush_directory
+from fs.kernel._libc import exchange
+
 BLOCK_BYTES = 4096
-_AT_FDCWD = -100
-_RENAME_EXCHANGE = 2
 _NOTHING_TO_EXCHANGE = (errno.ENOENT, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
 """The file does not exist yet, or its file system cannot exchange names."""
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def write(path: Path, text: str, *, mode: int = 0o644, secret: bool = False) -> None:
@@ -76,7 +75,7 @@ def _locked_spare(path: Path, mode: int) -> Iterator[int]:
     """Keeps other threads and processes from writing the same spare."""
     if not path.parent.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
-        _flush_directory(path.parent.parent)
+        flush_directory(path.parent.parent)
     while True:
         spare = os.open(_spare_of(path), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, mode)
         try:
@@ -97,7 +96,7 @@ def _has_name(descriptor: int, path: Path) -> bool:
 
 def _overwrite(spare: int, path: Path, text: str) -> None:
     # If the previous writer died before it flushed its exchange, the disk still has the spare under the file's name.
-    _flush_directory(path.parent)
+    flush_directory(path.parent)
     content = text.encode()
     content = content.ljust((len(content) // BLOCK_BYTES + 1) * BLOCK_BYTES - 1) + b"\n"
     written = 0
@@ -109,23 +108,9 @@ def _overwrite(spare: int, path: Path, text: str) -> None:
 
 def _publish(path: Path) -> None:
     try:
-        _exchange(_spare_of(path), path)
+        exchange(_spare_of(path), path)
     except OSError as error:
         if error.errno not in _NOTHING_TO_EXCHANGE:
             raise
         os.rename(_spare_of(path), path)
-    _flush_directory(path.parent)
-
-
-def _exchange(first: Path, second: Path) -> None:
-    if _libc.renameat2(_AT_FDCWD, bytes(first), _AT_FDCWD, bytes(second), _RENAME_EXCHANGE):
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), str(second))
-
-
-def _flush_directory(path: Path) -> None:
-    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    flush_directory(path.parent)

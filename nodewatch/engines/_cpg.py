@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from fs.kernel._libc import LIBC
 from nodewatch.engines._interface import EngineUnreachable
 from nodewatch.engines.corosync import Facts, Totem
 
@@ -279,9 +280,5 @@ def _text(cmap: CpgHandle, key: str) -> str:
     if _calls["cmap_get_string"](cmap, key.encode(), c.byref(pointer)) != OK or not pointer.value:
         return ""
     text = c.string_at(pointer.value).decode(errors="replace")
-    _FREE(pointer)
+    LIBC.free(pointer)
     return text
-
-
-_FREE = c.CDLL(None).free
-_FREE.argtypes, _FREE.restype = (c.c_void_p,), None

@@ -23,6 +23,7 @@ from posixpath import basename, dirname
 
 from fs.errors import NotConfirmed, NotPossible, Tolerated
 from fs.kernel import _libc
+from fs.kernel._atomic_file import write_atomic
 from fs.kernel._directory import ensure_directory
 from fs.kernel.words import quote, split
 from fs.model import Exportable
@@ -241,9 +242,8 @@ class ExportTree:
 
     def _publish(self) -> None:
         if self._paths is not None:
-            draft = self._run / f"{NEXT_PATHS}.new"
-            draft.write_text("".join(f"{key} {quote(path)}\n" for key, path in self._paths.items()))
-            draft.replace(self._run / NEXT_PATHS)
+            lines = "".join(f"{key} {quote(path)}\n" for key, path in self._paths.items())
+            write_atomic(self._run / NEXT_PATHS, lines, stable=False)
             self._paths = None
 
     def remove(self) -> None:

@@ -11,8 +11,10 @@ import sys
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from pathlib import Path
 
 from fs.errors import Tolerated
+from fs.kernel._atomic_file import write_atomic
 from fs.kernel._libc import Descriptor
 from fs.kernel.words import quote, unquote
 from fs.nfs._inodes import open_inode
@@ -276,8 +278,5 @@ class KernelNfsd:
 
     def publish(self, content: bytes) -> None:
         """The file only informs hactld, so a full /run must not stop the recorder."""
-        path = f"{self._run}/{IDLE_CLIENTS}"
         with suppress(OSError):
-            with open(f"{path}.new", "wb", buffering=0) as file:
-                file.write(content)
-            os.replace(f"{path}.new", path)
+            write_atomic(Path(self._run, IDLE_CLIENTS), content, stable=False)

@@ -70,8 +70,8 @@ def test_a_name_is_the_time_when_it_was_made() -> None:
 def test_what_is_half_made_or_lost_is_told_from_device_mappers_names_and_status() -> None:
     mapped = ["data", "data-real", NEW, f"{NEW}-cow", OLD, "other"]
     assert snapshots.sort_out(mapped) == ([NEW], [OLD])
-    status = f"{PREFIX}{OLD}: 0 819200 snapshot Invalid\n{PREFIX}{NEW}: 0 819200 snapshot 16/614400 16\n"
-    assert snapshots.full(status, PREFIX) == {OLD}
+    texts = {"snapshot Invalid": True, "snapshot 16/614400 16": False, "": False}
+    assert {text: snapshots.is_lost(("/dev/dm-3", 819200, text)) for text in texts} == texts
 
 
 class Node:
@@ -87,6 +87,9 @@ class Node:
         monkeypatch.setattr(_snapshots, "SRV", tmp_path)
         (tmp_path / "v1").mkdir()
         monkeypatch.setattr(_snapshots, "run", self.run)
+        self.status = "snapshot 16/614400 16"
+        monkeypatch.setattr(_snapshots._dm, "status", lambda name: ("/dev/dm-3", 819200, self.status))
+        monkeypatch.setattr(_snapshots._dm, "resume", lambda name: self.ran.append(f"resume {name}"))
         monkeypatch.setattr(_device, "mapped", lambda prefix: self.mapped)
         monkeypatch.setattr(_device, "device_number", lambda device: device.removeprefix(f"/dev/mapper/{PREFIX}"))
         monkeypatch.setattr(_device, "mounts", self.see_mounts)
@@ -160,11 +163,13 @@ def test_clients_can_write_again_after_a_command_that_failed(node: Node) -> None
     node.mapped[f"{PREFIX}data"] = True
     with pytest.raises(FsError, match="lvcreate failed"):
         node.snapshots.make("20261224T000000Z", keep=2)
-    assert node.ran[-1] == "dmsetup resume"
+    assert node.ran[-1] == f"resume {PREFIX}data"
 
 
 def test_what_a_failed_node_left_is_removed_and_what_is_lost_is_reported(node: Node) -> None:
     assert node.snapshots.watch() == (snapshots.made_unix_s(NEW), "")
+    node.status = "snapshot Invalid"
+    assert node.snapshots.watch()[1].startswith(f"snapshot {NEW} ran full")
     del node.mapped[f"{PREFIX}{NEW}-cow"]
     assert node.snapshots.watch() == (0, "")
     assert node.ran[-1] == "lvm lvremove"

@@ -102,7 +102,7 @@ def test_the_names_are_durable_before_the_spare_is_overwritten_and_the_text_befo
 
     record(os, "fsync", lambda descriptor: "flush names" if os.path.isdir(descriptor) else "flush text")
     record(os, "pwrite", lambda *_: "overwrite")
-    record(_reserved_file, "_exchange", lambda *_: "exchange")
+    record(_reserved_file, "exchange", lambda *_: "exchange")
     write(path, "2")
     assert calls == ["flush names", "overwrite", "flush text", "exchange", "flush names"]
 
@@ -121,7 +121,7 @@ def test_a_file_system_without_an_exchange_gets_a_rename(tmp_path, monkeypatch):
     def refuse(first, second):
         raise OSError(errno.EINVAL, "Invalid argument")
 
-    monkeypatch.setattr(_reserved_file, "_exchange", refuse)
+    monkeypatch.setattr(_reserved_file, "exchange", refuse)
     for number in (1, 2, 3):
         write(tmp_path / "state", str(number))
         assert json.loads((tmp_path / "state").read_text()) == number
