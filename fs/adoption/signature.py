@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from fs.mount import superblock
 from fs.mount.lvm.on_disk import ReadFunction, parse, physical_volume
 from fs.mount.superblock import SuperBlock
-from fs.mount.thin.catalog import Catalog
+from fs.mount.thin.stored import find_catalog
 
 _SECTOR = 512
 _MD_AT, _MD_MAGIC = 4096, 0xA92B4EFC
@@ -62,7 +62,7 @@ def _lvm(read: ReadFunction) -> Signature:
 
 def _file_system(read: ReadFunction, sector: int) -> SuperBlock | None:
     with suppress(ValueError):
-        if catalog := Catalog.find(lambda offset, count: read(sector * _SECTOR + offset, count)):
+        if catalog := find_catalog(lambda offset, count: read(sector * _SECTOR + offset, count)):
             size = catalog.layout.blocks * catalog.layout.block_bytes
             return (
                 SuperBlock(

@@ -15,8 +15,7 @@ from fs import peers
 from fs.adoption.layout import DataLayout
 from fs.kernel import record
 from fs.mount.mirror.model import Bitmap
-from fs.mount.thin.catalog import Catalog
-from fs.mount.thin.protection import Notes
+from fs.mount.thin.stored import decode_notes, find_catalog
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
@@ -72,7 +71,7 @@ def test_every_label_format_has_a_sample():
 
 def test_the_catalog_of_a_snapshot_layer_is_found_and_its_order_is_understood():
     head = gzip.decompress((STORED / "0.4.0/snapshot-layer.gz").read_bytes())
-    catalog = Catalog.find(lambda offset, count: head[offset : offset + count])
+    catalog = find_catalog(lambda offset, count: head[offset : offset + count])
     assert (catalog.layout.metadata, catalog.layout.data) == (((2, 163), (16384, 164)), ((165, 16219), (16548, 16220)))
     assert (catalog.live, catalog.devices, catalog.unlisted) == (4, {"20270101T000000Z": 5}, (6,))
     read = label.decode((STORED / "0.4.0/label-f11.bin").read_bytes())
@@ -86,7 +85,7 @@ def test_a_volume_of_0_4_has_no_protection_and_stays_readable_for_0_5_0():
 
 
 def test_the_notes_of_a_snapshot_layer_open():
-    notes = Notes.decode((STORED / "0.5.0/snapshot-notes.json").read_bytes())
+    notes = decode_notes((STORED / "0.5.0/snapshot-notes.json").read_bytes())
     assert (notes.holds, notes.read_unix_s, notes.discarded) == ({5: ("admin", "offsite")}, {5: 1798761600}, (3,))
     assert (notes.catalog_offset, notes.ballast_blocks, notes.damaged) == (65536, 128, False)
 

@@ -10,13 +10,13 @@ from functools import partial
 sys.path.insert(0, "/usr/lib/hactl")
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
-from fs.mount.thin.catalog import Catalog
+from fs.mount.thin.stored import find_catalog
 
 moment, uuid, *command = sys.argv[1:]
 prefix = f"hactl_thin_{uuid.replace('-', '')[:16]}-"
 MOMENTS = {
     "frozen": lambda: not _dm.status(f"{prefix}volume")[2],
-    "unlisted": lambda: Catalog.find(partial(read_direct, f"/dev/hactl/{uuid}-data")).unlisted,
+    "unlisted": lambda: find_catalog(partial(read_direct, f"/dev/hactl/{uuid}-data")).unlisted,
     "converting": lambda: _dm.status(f"{prefix}meta"),
 }
 daemon = int(subprocess.check_output(["systemctl", "show", "--value", "--property=MainPID", "hactld"]))

@@ -40,6 +40,7 @@ from fs.mount.thin.layout import PoolLayout
 from fs.mount.thin.protection import NOTES_BYTES, NOTES_OFFSET, Notes, Reason
 from fs.mount.thin.space._metadata import MetadataReader
 from fs.mount.thin.space.advice import REPAIR
+from fs.mount.thin.stored import decode_catalog, decode_notes
 
 _log = logging.getLogger(__name__)
 
@@ -85,10 +86,10 @@ class ThinPool:
         try:
             notes = Notes()
             with Tolerated(errno.ENODATA):  # No release that knows the notes has served the pool yet.
-                notes = Notes.decode(_record_at(devices.storage, NOTES_OFFSET, NOTES_BYTES).read())
+                notes = decode_notes(_record_at(devices.storage, NOTES_OFFSET, NOTES_BYTES).read())
             if not (offset := offset or notes.catalog_offset):
                 raise FsError(devices.volume, "it begins with neither a snapshot pool nor a file system", REPAIR)
-            catalog = Catalog.decode(_record_at(devices.storage, offset, CATALOG_BYTES).read())
+            catalog = decode_catalog(_record_at(devices.storage, offset, CATALOG_BYTES).read())
         except ValueError as error:
             raise FsError(devices.volume, f"its list of snapshots is damaged ({error})", REPAIR) from error
         return cls(devices, catalog, notes)
@@ -275,8 +276,8 @@ class ThinPool:
 
     def _note_filler(self, place: int, blocks: int) -> None:
         with self._lock:
-            ballast, *cushions = (blocks if other == place else old for other, old in enumerate(self.fillers))
-            self.note(lambda notes: replace(notes, ballast_blocks=ballast, cushion_blocks=tuple(cushions)))
+            ballast, first, second = (blocks if other == place else old for other, old in enumerate(self.fillers))
+            self.note(lambda notes: replace(notes, ballast_blocks=ballast, cushion_blocks=(first, second)))
 
     def _device_number(self, name: str) -> int:
         if name not in self.catalog.devices:

@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import asdict, dataclass, replace
 from typing import NamedTuple
 
-from fs.kernel import record
-from fs.mount.snapshots import made_unix_s, name_at
+from fs.mount.snapshots import name_at
 from fs.mount.thin.layout import BLOCK_BYTES_MIN, PoolLayout
 
 CATALOG_BYTES = BLOCK_BYTES_MIN
@@ -74,36 +73,6 @@ class Catalog:
 
     def encode(self) -> bytes:
         return json.dumps(asdict(self), separators=(",", ":")).encode()
-
-    @classmethod
-    def decode(cls, content: bytes) -> Catalog:
-        """Raises ValueError. An imported disk may contain anything, and the names become paths."""
-        try:
-            fields = json.loads(content)
-            layout, fstype, rows, unlisted = map(fields.pop, ("layout", "fstype", "snapshots", "unlisted"))
-            metadata, data = (tuple((int(at), int(n)) for at, n in layout.pop(part)) for part in ("metadata", "data"))
-            if not all(name_at(made_unix_s(row[0])) == row[0] for row in rows):
-                raise ValueError("a snapshot has a malformed name")
-            return cls(
-                layout=PoolLayout(metadata=metadata, data=data, **{key: int(n) for key, n in layout.items()}),
-                fstype=str(fstype),
-                snapshots=tuple(ThinSnapshot(name, int(device), bool(scheduled)) for name, device, scheduled in rows),
-                unlisted=tuple(map(int, unlisted)),
-                **{key: int(number) for key, number in fields.items()},
-            )
-        except (TypeError, LookupError, AttributeError, OverflowError, RecursionError) as error:
-            raise ValueError(f"the catalog is malformed: {error!r}") from error
-
-    @classmethod
-    def find(cls, read: Callable[[int, int], bytes]) -> Catalog | None:
-        """`read` takes an offset and a length. Raises ValueError if there is a marker without a catalog."""
-        if (offset := catalog_offset(read(0, record.BLOCK_BYTES))) is None:
-            return None
-        size = CATALOG_BYTES // record.COPIES
-        copies = (read(offset + number * size, size).ljust(size, b"\0") for number in range(record.COPIES))
-        if (newest := max(filter(None, map(record.decode, copies)), default=None)) is None:
-            raise ValueError("no copy of the catalog is intact")
-        return cls.decode(newest.content)
 
     @property
     def devices(self) -> dict[str, int]:

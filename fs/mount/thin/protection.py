@@ -51,7 +51,7 @@ class Notes:
     read_unix_s: Mapping[int, int] = field(default_factory=dict)
     discarded: tuple[int, ...] = ()
     ballast_blocks: int = 0
-    cushion_blocks: tuple[int, ...] = (0, 0)
+    cushion_blocks: tuple[int, int] = (0, 0)
     changes: ChangeLog = field(default_factory=ChangeLog)
     checked_unix_s: int = 0
     damaged: bool = False
@@ -63,31 +63,6 @@ class Notes:
 
     def encode(self) -> bytes:
         return json.dumps({**asdict(self), "changes": self.changes.stored()}, separators=(",", ":")).encode()
-
-    @classmethod
-    def decode(cls, content: bytes) -> Notes:
-        """Raises ValueError. It ignores the fields of later releases."""
-        try:
-            found = json.loads(content)
-            holds = {int(device): tuple(tags) for device, tags in found["holds"].items()}
-            if not all(TAG.fullmatch(tag) for tags in holds.values() for tag in tags):
-                raise ValueError("a hold has a malformed tag")
-            first, second = map(int, found.get("cushion_blocks", (0, 0)))
-            return cls(
-                cushion_blocks=(first, second),
-                changes=ChangeLog.parse(found["changes"]) if "changes" in found else ChangeLog(),
-                catalog_offset=int(found["catalog_offset"]),
-                holds=holds,
-                read_unix_s={int(device): int(unix_s) for device, unix_s in found["read_unix_s"].items()},
-                discarded=tuple(map(int, found["discarded"])),
-                ballast_blocks=int(found["ballast_blocks"]),
-                checked_unix_s=int(found["checked_unix_s"]),
-                damaged=bool(found["damaged"]),
-                entered=tuple(map(int, found.get("entered", ()))),
-                entered_known_from=int(found.get("entered_known_from", 0)),
-            )
-        except (TypeError, LookupError, AttributeError, OverflowError, RecursionError) as error:
-            raise ValueError(f"the notes are malformed: {error!r}") from error
 
     def of(self, catalog: Catalog) -> Notes:
         """Forgets the snapshots that are gone."""

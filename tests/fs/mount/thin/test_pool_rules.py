@@ -10,6 +10,7 @@ from fs.mount.thin.catalog import REMOVE, RESTORE, Catalog, PoolState, ThinSnaps
 from fs.mount.thin.layout import BLOCKS_MAX, Conversion, PoolLayout, length, slack_blocks, whole_blocks
 from fs.mount.thin.schedule import DEFAULT, SnapshotSchedule
 from fs.mount.thin.space.rules import Space
+from fs.mount.thin.stored import decode_catalog
 
 BLOCK, HOUR, NEW_YEAR = 64 << 10, 3600, 1798761600
 CATALOG = Catalog(layout=PoolLayout.new(1 << 30), fstype="ext4", snapshots=(ThinSnapshot(name_at(NEW_YEAR), 1),))
@@ -106,9 +107,9 @@ def test_a_second_restore_replaces_the_first_and_finished_orders_are_dropped():
     ("old", "new"), [(b"20270101", b"../../xy"), (b"0101T", b"1399T"), (b'"live":0', b'"live":[]'), (b"layout", b"x")]
 )
 def test_a_malformed_catalog_is_refused(old, new):
-    assert Catalog.decode(CATALOG.encode()) == CATALOG
+    assert decode_catalog(CATALOG.encode()) == CATALOG
     with pytest.raises(ValueError, match=r"malformed|does not match"):
-        Catalog.decode(CATALOG.encode().replace(old, new))
+        decode_catalog(CATALOG.encode().replace(old, new))
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from fs.mount.snapshots import made_unix_s
 from fs.mount.thin.changes import Amount, ChangeLog, Counted
 from fs.mount.thin.protection import ADAPTIVE, NOTES_BYTES, Notes
 from fs.mount.thin.space.blame import Blame
+from fs.mount.thin.stored import decode_notes
 from fs.nfs._writers import bytes_written
 from tests.fs.mount.thin.space_model import DAY, HOUR, MIB, NEW_YEAR, SIZE_MIB, Volume
 
@@ -243,5 +244,5 @@ def test_a_full_log_of_changes_fits_into_the_notes_beside_the_holds():
     devices = range(100000, 100128)
     notes = Notes(changes=log, holds=dict.fromkeys(devices, ("admin",)), read_unix_s=dict.fromkeys(devices, NEW_YEAR))
     notes = replace(notes, entered=tuple(devices), entered_known_from=1)
-    assert Notes.decode(notes.encode()) == notes and len(notes.encode()) < NOTES_BYTES // 2 - 1024
+    assert decode_notes(notes.encode()) == notes and len(notes.encode()) < NOTES_BYTES // 2 - 1024
     assert ADAPTIVE == label.ADAPTIVE
