@@ -15,10 +15,10 @@ import os
 import shutil
 import sqlite3
 import stat
-from collections.abc import Iterator
 from pathlib import Path
 
 from fs import peers
+from fs.kernel._directory import open_below
 from fs.kernel._libc import Descriptor
 from fs.nfs.tracking.recorded import HASH_BYTES_MAX, NAME_BYTES_MAX
 from fs.peers import Seen
@@ -119,18 +119,9 @@ def _blob(value: object, bytes_max: int) -> bytes:
     return value
 
 
-@contextlib.contextmanager
-def _directory(top: Path, *names: str) -> Iterator[int]:
+def _directory(top: Path, *names: str) -> contextlib.AbstractContextManager[int]:
     """Opens TOP/NAME/NAME. Only `top` may be reached through links."""
-    fd = os.open(top, _OPEN_DIRECTORY & ~os.O_NOFOLLOW)
-    try:
-        for name in names:
-            below = os.open(name, _OPEN_DIRECTORY, dir_fd=fd)
-            os.close(fd)
-            fd = below
-        yield fd
-    finally:
-        os.close(fd)
+    return open_below(top.resolve(), "/".join(names), crossing=True)
 
 
 def _read(parent: int, name: str, bytes_max: int) -> bytes:
