@@ -28,7 +28,7 @@ from hactl.notify.requests import (
     HEARTBEAT,
     NOTIFY_SUBJECT,
     ChannelRow,
-    Deliver,
+    DeliverNotice,
     Delivery,
     DeliveryRow,
     GetNotifications,
@@ -142,7 +142,7 @@ class Notifier(Feature):
         return await asyncio.gather(*(attempt(name, each) for name in sorted(node.facts().nodes) for each in channels))
 
     @handler
-    async def carry_out(self, request: Deliver) -> Delivery:
+    async def carry_out(self, request: DeliverNotice) -> Delivery:
         if request.channel not in self._settings().destinations():
             raise RequestRefused(f"it has no settings for the {request.channel}")
         delivery = await courier.deliver(request.channel, self.node.directives[SETTINGS].details, request.notice)
@@ -240,7 +240,7 @@ class Notifier(Feature):
         return failures[0]
 
     async def _ask(self, name: str, channel: str, notice: Notice | None) -> Delivery:
-        request = Deliver(node=name, channel=channel, notice=json.dumps(encode(notice)))
+        request = DeliverNotice(node=name, channel=channel, notice=json.dumps(encode(notice)))
         try:
             return await (self.carry_out if name == self.node.config.me else self.router.ask)(request)
         except HaError as error:

@@ -59,7 +59,7 @@ class Delivery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Deliver(RootRequest[Delivery]):
+class DeliverNotice(RootRequest[Delivery]):
     """Has a node deliver the JSON of a notice."""
 
     VERB = "deliver"

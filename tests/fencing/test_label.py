@@ -4,7 +4,6 @@ import random
 import struct
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -13,6 +12,7 @@ from fencing.label import (
     BLOCK_BYTES,
     FORMAT,
     MEMBERS_MAX,
+    PAYLOAD_BYTES_MAX,
     FoundLabel,
     Label,
     bytes_needed,
@@ -20,7 +20,9 @@ from fencing.label import (
     common_label,
     decode,
     encode,
+    from_json,
     newest,
+    to_json,
 )
 from fencing.model import Identity
 
@@ -49,7 +51,7 @@ def test_a_label_reads_back_as_written(label: MakeLabel) -> None:
 def test_the_format_on_disk_is_the_documented_one(label: MakeLabel) -> None:
     block = encode(label("naa.1"))
     assert block[:16] == b"HACTL-LABEL\r\n\x1a\n\x00"
-    assert struct.unpack_from("<II", block, 16)[0] == 1
+    assert struct.unpack_from("<II", block, 16)[0] == 12
     length = struct.unpack_from("<I", block, 20)[0]
     assert block[32:64] == hashlib.sha256(block[:32] + block[64 : 64 + length]).digest()
     assert json.loads(block[64 : 64 + length])["volume"] == "v1"
@@ -91,42 +93,6 @@ def test_a_newer_format_is_an_error_even_beside_a_copy_that_can_be_read(label: M
     assert problem_of(sealed(b"whatever", version=FORMAT + 1)) == LabelProblem.NEWER_FORMAT
     with pytest.raises(LabelError, match=f"format {FORMAT + 1}"):
         newest([sealed(b"whatever", version=FORMAT + 1), encode(label("naa.1"))])
-
-
-@pytest.mark.parametrize(
-    "setting", [{"clients": ("10.77.1.0/24,root_squash",)}, {"address": "10.77.1.52/24,10.77.1.50/24"}], ids=str
-)
-def test_rights_of_clients_and_two_addresses_take_format_3(label: MakeLabel, setting: dict[str, Any]) -> None:
-    """An older hactl would take their text for no network, and no address, at all."""
-    made = replace(label("naa.1"), **setting)
-    assert (label("naa.1").format, made.format) == (1, 3)
-    assert decode(encode(made)) == made
-
-
-@pytest.mark.parametrize(("field", "format"), [("records_apart", 4), ("snapshots", 5)])
-def test_an_older_hactl_cannot_read_the_label_of_a_volume_that_it_could_not_serve(
-    label: MakeLabel, field: str, format: int
-) -> None:
-    """It would look for the records on the file system, and clients would lose their locks; or it would not know how to
-    release what snapshots are made of."""
-    made = replace(label("naa.1"), **{field: True})
-    assert made.format == format and decode(encode(made)) == made
-
-
-@pytest.mark.parametrize(
-    "setting",
-    [
-        {"weight": 3},
-        {"threads": 32},
-        {"address": "10.77.1.52/24,10.77.2.50/24"},
-        {"clients": ("::/0,xprtsec=tls",)},
-    ],
-    ids=str,
-)
-def test_an_older_hactl_does_not_serve_what_it_does_not_know(label: MakeLabel, setting: dict[str, Any]) -> None:
-    """It would have both addresses in one network, and let clients in without TLS."""
-    made = replace(label("naa.1"), **setting)
-    assert made.format == 5 and decode(encode(made)) == made
 
 
 @pytest.mark.parametrize(
@@ -175,7 +141,7 @@ def test_a_sealed_label_without_a_field_is_damage(label: MakeLabel) -> None:
 
 
 def test_a_label_that_does_not_fit_is_refused_before_it_is_written(label: MakeLabel) -> None:
-    many = tuple(f"10.0.{high}.{low}/32" for high in range(2) for low in range(256))
+    many = tuple(f"10.0.{high}.{low}/32" for high in range(5) for low in range(256))
     with pytest.raises(LabelError, match="but only") as caught:
         encode(replace(label("naa.1"), clients=many))
     assert caught.value.problem == LabelProblem.TOO_LONG
@@ -244,11 +210,6 @@ def problem_raised(call: Callable[[], object]) -> LabelProblem:
         call()
     assert caught.value.next_action
     return caught.value.problem
-
-
-def test_a_label_without_sizes_is_written_so_that_an_older_hactl_reads_it(label: MakeLabel) -> None:
-    assert struct.unpack_from("<I", encode(label("naa.1")), 16)[0] == 1
-    assert struct.unpack_from("<I", encode(set_label(label, "naa.1", "naa.2")), 16)[0] == 2
 
 
 def test_each_lun_of_a_set_carries_its_own_place_in_it(label: MakeLabel) -> None:
@@ -344,6 +305,20 @@ def test_missing_luns_are_named(label: MakeLabel) -> None:
         common_label({wwid: found_of(whole, wwid) for wwid in ("naa.1", "naa.2")}, identity)
 
 
-def test_async_holes_needs_a_format_that_older_nodes_refuse(label: MakeLabel) -> None:
-    fast = replace(label("naa.1"), clients=("10.0.0.0/8,async_holes",))
-    assert fast.format == 7 and decode(encode(fast)) == fast
+@pytest.mark.parametrize(("new", "version"), [({}, 12), ({"handle_generation": 5}, 13), ({"protect_days": -2}, 13)])
+def test_only_what_the_previous_release_lacks_needs_the_new_format(label, new, version):
+    block = encode(made := replace(label("naa.1"), **new))
+    assert (struct.unpack_from("<I", block, 16)[0], decode(block)) == (version, made)
+
+
+@pytest.mark.parametrize("free_bytes", [30, 300, 1024])
+def test_a_nearly_full_label_of_an_early_release_can_be_written_again(label, free_bytes):
+    members = json.loads(to_json(label("naa.1")))
+    early = "address clients cluster_name cluster_uuid epoch fstype grace_s lease_s member nodes owner risk seq sizes"
+    members = {name: members[name] for name in [*early.split(), "stack", "volume", "volume_uuid", "wanted", "wwids"]}
+    members |= {"format": 2, "clients": []}
+    while len(payload := json.dumps(members, separators=(",", ":"))) < PAYLOAD_BYTES_MAX - free_bytes - 16:
+        members["clients"].append("10.0.{}.{}/32".format(*divmod(len(members["clients"]), 256)))
+    taken = replace(from_json(payload), epoch=12345, owner="node-2", seq=123456).on("naa.1")
+    block = encode(taken)
+    assert (struct.unpack_from("<I", block, 16)[0], decode(block)) == (12 if free_bytes == 1024 else 2, taken)

@@ -134,7 +134,7 @@ def test_an_eviction_goes_to_the_primary(hactld: DaemonParts) -> None:
     request = EvictClient(volume="v1", client="c1", silent_s=2.5)
     with pytest.raises(RequestRefused, match="volume v1 is not served now"):
         answer(hactld, GetClients(volume="v1"))
-    with patch.object(ClusterFacts, "holder", lambda facts, name: {"v1": "n2"}[name]):
+    with patch.object(ClusterFacts, "holder", lambda facts, name: "n2"), patch.object(HistoryReplica, "record"):
         reply, primary, message, _ = passed_on(hactld, request, {"clients": []})
     assert (reply.clients, primary, EvictClient.from_args(message.args)) == ((), "n2", request)
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hactl.background import Background
+from hactl.background import Background, JobOwner
 from hactl.backup import driver as backups
 from hactl.backup import progress
 from hactl.backup.driver import START_EVERY_S, BackupDriver, backup_of
@@ -33,6 +33,7 @@ class Primary:
             volumes=SimpleNamespace(seen={"v1": self.volume}),
             directives=defaultdict(Directive),
             background=Background(),
+            jobs=JobOwner(Background()),
             clock=SimpleNamespace(monotonic_s=lambda: self.now_s, unix_ms=lambda: self.now_s * 1000),
         )
         self.driver = BackupDriver(node=self.node, systemctl=self._systemctl)
@@ -108,7 +109,7 @@ def test_runs_end_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(prim
     monkeypatch.setattr(RunRecord, "end", lambda record: ended.append((primary.machine.phase, record.kind)))
     for phase in (VolumePhase.SERVING, VolumePhase.SUSPENDED, *[VolumePhase.LEAVING] * 2):
         primary.machine.phase = phase
-        primary.driver.end_departed()
+        primary.driver.before_report()
     assert ended == [(VolumePhase.LEAVING, "restic"), (VolumePhase.LEAVING, "offsite")]
 
 

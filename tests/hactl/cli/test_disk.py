@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -10,7 +9,6 @@ from typing import Any
 import pytest
 
 from fencing.errors import FormatRefused
-from fencing.label import decode, encode
 from fencing.preflight.device_check import CheckResult
 from hactl.cli import render
 from hactl.cli.volume import create
@@ -19,7 +17,6 @@ from hactl.storage_checks import fitness
 from hactl.storage_checks.results import PreflightResult, PreflightResults
 from hactl.volume.offline import create as offline_create
 from hactl.volume.offline import disks
-from tests.fencing.conftest import label_for
 from tests.hactl.api.examples import status, typed_status
 from tests.hactl.cli.examples import INIT, STATE, run
 from tests.hactl.cluster.examples import SERVED, node, volume
@@ -29,7 +26,7 @@ WORDS = ("--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--format")
 ANSWERS: dict[str, Any] = {
     "status": {**STATE, "volumes": [], "nodes": STATE["nodes"][:1]},
     "history": [],
-    "probe-address": {"n1": {"addresses": ["192.0.2.11/24"], "probed": True}},
+    "probe-address": {"n1": {"addresses": ["192.0.2.11/24"], "usable": {"eth0": ["192.0.2.11/24"]}, "probed": True}},
 }
 
 
@@ -126,13 +123,6 @@ def test_a_corrupt_result_refuses(add: Any, tmp_path: Path) -> None:
     path.write_text("{")
     result = add("--accept-risk")
     assert result.exit_code == 1 and "corrupt" in result.output and result.made == []
-
-
-def test_the_label_carries_the_risk_and_without_one_older_nodes_can_read_it() -> None:
-    plain = label_for("naa.1")
-    risky = replace(plain, risk="late-writes")
-    assert decode(encode(risky)) == risky and risky.format == 2
-    assert decode(encode(plain)) == plain and plain.format == 1
 
 
 def test_the_status_shows_an_accepted_risk_for_as_long_as_the_volume_lives() -> None:

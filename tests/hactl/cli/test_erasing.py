@@ -10,7 +10,6 @@ from fencing.devices import _device_mapper
 from fencing.devices._disk import LABEL_OFFSETS, MIB
 from fencing.label import MAGIC, Disk, encode
 from fencing.mirror import members
-from hactl.api.routing import Router
 from hactl.cli import witness
 from hactl.cli.disks import orders, overwrite
 from hactl.cli.volume import create, luns
@@ -19,6 +18,7 @@ from hactl.config.local_disks import WWID_PREFIX
 from hactl.config.settings import load
 from hactl.local_disks import _backing
 from hactl.local_disks.commands import local, replacement
+from hactl.local_disks.feature import LocalDiskFeature
 from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, GetDisks
 from hactl.protocol.changes import LunLayout
 from hactl.protocol.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
@@ -94,7 +94,7 @@ def replace_leg(host, monkeypatch):
     """Runs `replace-lun v1 n2` after n2 was reinstalled. sdc has the stale leg of v1, and sdb the only leg of v2."""
     host.disk("sdb", host.leg("v2", B2, V2))
     host.disk("sdc", host.leg("v1", B, V1))
-    host.facts, host.older, host.view = two_volumes(cluster(b="stale", silent=B)), False, SimpleNamespace(quorum=True)
+    host.facts, host.view = two_volumes(cluster(b="stale", silent=B)), SimpleNamespace(quorum=True)
     backing = _backing.Backing(directory=host.root / "disks", boot="second")
     n2 = SimpleNamespace(
         facts=lambda: host.facts,
@@ -103,16 +103,14 @@ def replace_leg(host, monkeypatch):
         freshness=SimpleNamespace(view_is_current=lambda now_ms: True),
         volumes=SimpleNamespace(seen={}),
         expected=SimpleNamespace(uuids={}),
-        local_disks=SimpleNamespace(known=dict, is_own=None),
     )
-    unused = ("messenger", "clients", "errands", "commands", "preflights", "backups", "notifier")
-    router = Router(node=n2, **dict.fromkeys(unused))
+    feature = SimpleNamespace(node=n2, disks=SimpleNamespace(known=dict, is_own=None))
 
     def call(request, timeout_s=0):
         if isinstance(request, ClaimDisk):
             claim = replace(request, device=str(host.root / os.path.basename(request.device)))
-            wwid, erased = backing.claim(claim, router._needed_disks(claim))
-            return ClaimedDisk(wwid=wwid, address="", erased=None if host.older else erased)
+            wwid, erased = backing.claim(claim, LocalDiskFeature._needed_disks(feature, claim))
+            return ClaimedDisk(wwid=wwid, address="", erased=erased)
         replies = {GetDisks: [], GetChange: ChangeProgress(), CheckLuns: CheckedLuns(layout=LunLayout(wwids=(A, B, W)))}
         return replies.get(type(request))
 
@@ -195,8 +193,6 @@ def test_unidentified_data_is_kept_while_the_node_misses_a_needed_leg(host, repl
 def test_a_node_that_cannot_tell_erases_nothing(host, replace_leg):
     host.disk("sdd", MAGIC + b"\x7f" * 100)
     host.refuses("its label is unusable", replace_leg, "sdd", "--force")
-    host.older = True
-    host.refuses("too old", replace_leg, "sdc", "--force")
     host.view.quorum = False
     host.refuses("no current view", replace_leg, "sdc", "--force")
 

@@ -20,7 +20,7 @@ CLIENTS = ("10.0.0.0/8,ro,root_squash", "10.1.0.0/16")
 
 class Primary:
     def __init__(self, daemon: dict[str, Any]) -> None:
-        self.daemon, self.formats = daemon, [8, 8, 8]
+        self.daemon = daemon
         self.meanwhile: tuple[str, ...] = ()
         """Exports that another command stores just before the next request arrives."""
         names = {"cluster_name": "c", "cluster_uuid": "c", "volume": "v1", "volume_uuid": "v", "wwids": ("w",)}
@@ -29,7 +29,7 @@ class Primary:
     def show(self, label: Label) -> None:
         self.label = label
         volume = {**STATE["volumes"][0], "clients": list(label.clients), "exports": list(label.exports)}
-        nodes = [{**node, "label_format": number} for node, number in zip(STATE["nodes"], self.formats, strict=True)]
+        nodes = STATE["nodes"]
         self.daemon["status"] = {"ok": True, "result": {**STATE, "nodes": nodes, "volumes": [volume]}}
 
     def set_volume(self, server: str, change: ChangeSettings) -> None:
@@ -59,13 +59,7 @@ def test_each_spelling_of_a_client_keeps_its_own_default(primary: Primary) -> No
     export("remove", "v1", "/a", "*")
     assert primary.label.exports == ("/a -dir=/b,fsid=7 host(rw,root_squash)",)
     export("remove", "v1", "/a")
-    assert primary.label.format < 8
-
-
-def test_a_change_of_the_root_needs_no_new_label_format(primary: Primary) -> None:
-    export("set", "v1", "/", "10.2.0.0/16(rw)", "10.2.0.1")
-    assert primary.label.clients == ("10.2.0.0/16,root_squash", "10.2.0.1/32,ro,root_squash")
-    assert primary.label.format < 8
+    assert primary.label.exports == ()
 
 
 def test_what_is_listed_and_shown_can_be_given_back(primary: Primary, tmp_path) -> None:
@@ -128,14 +122,6 @@ def test_a_refusal_or_a_plan_changes_nothing(primary: Primary, words: str, code:
     assert (result.exit_code, primary.label) == (code, before) and named in result.output
 
 
-@pytest.mark.parametrize(("formats", "named"), [([7, 8, 8], "older release"), ([8, 7, 7], "no other node")])
-def test_nodes_of_an_older_release_are_not_left_behind(primary: Primary, formats: list[int], named: str) -> None:
-    primary.formats = formats
-    primary.show(primary.label)
-    result = run("export", "add", "v1", "/a", "*")
-    assert result.exit_code == 1 and named in result.output and not primary.label.exports
-
-
 def test_clients_must_mount_again_when_a_nested_export_stops_sharing_the_enclosing_one(primary: Primary) -> None:
     same = "10.1.0.0/16(rw,no_root_squash)", "10.0.0.0/8(ro)"
     assert "warning" not in export("add", "v1", "/a", *same)
@@ -176,16 +162,10 @@ def test_a_label_that_exports_a_reserved_name_can_still_be_changed(primary: Prim
     assert "reserved" in run("export", "import", "v1", str(tmp_path / "file")).output
 
 
-def test_the_place_of_snapshots_needs_every_node_upgraded_and_stays_until_it_is_changed(primary: Primary) -> None:
-    primary.formats = [12, 12, 11]
-    primary.show(before := primary.label)
-    refused = run("export", "add", "v1", "/a", "*", "--snapshots", "/old", "--force")
-    assert refused.exit_code == 1 and "needs a newer release on n3" in refused.output and primary.label == before
-    primary.formats = [12, 12, 12]
-    primary.show(before)
+def test_the_place_of_snapshots_stays_until_it_is_changed(primary: Primary) -> None:
     assert "has no snapshots to show" in export("add", "v1", "/a", "*", "--snapshots", "/old/")
     export("set", "v1", "/a", "host")
     assert [row["snapshots"] for row in json.loads(export("list", "--json"))] == ["inside", "/old"]
-    assert primary.label.format == 12 and run("export", "set", "v1", "/a", "--snapshots", "off").exit_code == 2
+    assert run("export", "set", "v1", "/a", "--snapshots", "off").exit_code == 2
     export("set", "v1", "/a", "--snapshots", "inside")
-    assert primary.label.format == 8
+    assert [row["snapshots"] for row in json.loads(export("list", "--json"))] == ["inside", "inside"]

@@ -31,7 +31,6 @@ def hactld(daemon, monkeypatch):
 
     answer(daemon)
     monkeypatch.setattr("hactl.volume.offline.disks.wwid_of", lambda device: device.removeprefix("/dev/"))
-    monkeypatch.setattr(mirror, "refuse_older_nodes", lambda: None)
     for module in (orders, luns, mirror):
         monkeypatch.setattr(module, "call", call)
     return fake

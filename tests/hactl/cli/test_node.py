@@ -153,7 +153,7 @@ def test_a_replacement_repeats_its_second_step_only_while_the_cluster_is_busy(
         if isinstance(request, RemoveNode):
             removals.append(request)
             if len(removals) <= 2:
-                raise decode_refusal(refusal, None)
+                raise decode_refusal(refusal, "busy" if refusal in (BUSY, BEHIND) else "other")
         return call(request)
 
     monkeypatch.setattr("hactl.cli.hosts.reconfigure.call", refuse_twice)
@@ -171,7 +171,7 @@ def test_a_removal_waits_for_the_previous_change_and_names_its_node_throughout(d
 
     def answer(request):
         if isinstance(request, RemoveNode) and refusals:
-            raise decode_refusal(refusals.pop(), None)
+            raise decode_refusal(refusals.pop(), "busy")
         result = call(request)
         if not refusals and not isinstance(request, RemoveNode):
             daemon["status"] = {"ok": True, "result": STATE}

@@ -90,16 +90,6 @@ def test_the_verbose_status_has_the_code_the_runbook_and_the_reports(daemon):
     assert output.endswith("Reports:\n  node n3: unreachable\n")
 
 
-def test_the_sentences_of_an_older_hactld_become_generic_problems(daemon):
-    older = encode(typed_status(n1=node(), n2=node(), n3=gone()))
-    del older["problem_details"]
-    for row in older["nodes"]:
-        del row["reachable"]
-    exit_code, output = checked(daemon, older, "--check")
-    assert exit_code == 5 and "volume v1: no node serves it; next: " in output and "n3    unreachable" in output
-    assert checked(daemon, older, "--plugin", "nagios")[0] == 2
-
-
 def test_nagios_gets_its_exit_codes_and_no_performance_data_from_a_name(daemon):
     assert checked(daemon, typed_status(**SERVED), "--plugin", "nagios") == (
         0,

@@ -137,13 +137,9 @@ def test_a_page_has_a_picture_of_each_takeover(tmp_path: Path) -> None:
     assert page.count("<svg") == 1 and "mount, 30 ms" in page and "n1 -&gt; n2" in page
 
 
-@pytest.mark.parametrize("older", [False, True])
-def test_an_accepted_risk_is_shown_and_is_no_problem(daemon: dict[str, Any], older: bool) -> None:
+def test_an_accepted_risk_is_shown_and_is_no_problem(daemon: dict[str, Any]) -> None:
     shown = status(**{**SERVED, "n1": node(volume("serving", risk="abort"))})
     said = "its storage fails requirements (abort); for the risk, see docs/manual/checks.md"
-    shown["volumes"][0]["problems"] += [said] * older
-    if older:
-        del shown["problem_details"], shown["volumes"][0]["awaits_reports"]
     daemon["status"] = {"ok": True, "result": shown}
     done = run("status", "--check")
     assert done.exit_code == 0

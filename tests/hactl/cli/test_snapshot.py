@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fencing.label import ADAPTIVE, FORMAT, UNPROTECTED
+from fencing.label import ADAPTIVE, FORMAT
 from hactl.cli.volume.create import first_protect_days
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
@@ -48,14 +48,6 @@ def test_a_snapshot_is_mounted_only_where_its_volume_is_served(answers: dict[str
         answers["status"] = {"ok": True, "result": {**STATE, "me": "n1", "volumes": [volume]}}
         result = run("volume", "snapshot", "mount", "v1")
         assert result.exit_code == 1 and why in result.output
-
-
-def test_a_server_of_the_release_before_is_not_asked(answers: dict[str, Any]) -> None:
-    """It drops what it does not know, and the command would wait for its answer."""
-    nodes = [{**node, "label_format": 4} for node in STATE["nodes"]]
-    answers["status"] = {"ok": True, "result": {**STATE, "nodes": nodes}}
-    result = run("volume", "snapshot", "list", "v1")
-    assert result.exit_code == 1 and "older release" in result.output
 
 
 @pytest.mark.parametrize(("name", "exit_code"), [("20261221T000000Z", 0), ("20261223", 1), ("data", 1)])
@@ -137,8 +129,7 @@ def test_a_new_snapshot_replaces_no_unprotected_one_unless_a_number_is_given(lay
     assert "removes 3 of" in run("volume", "snapshot", "create", "v1", "--keep", "3", "--plan").output
 
 
-@pytest.mark.parametrize(("label_format", "days"), [(11, UNPROTECTED), (12, 7), (13, ADAPTIVE)])
-def test_a_new_volume_gets_the_best_protection_that_all_nodes_know(answers, label_format, days):
-    nodes = [*STATE["nodes"][:-1], {**STATE["nodes"][-1], "label_format": label_format, "votes_only": False}]
-    answers["status"] = {"ok": True, "result": {**STATE, "nodes": nodes}}
+@pytest.mark.parametrize(("others", "days"), [({"n3": "0.5.0"}, 7), ({"n3": ""}, 7), ({}, ADAPTIVE)])
+def test_a_new_volume_gets_the_best_protection_that_all_nodes_know(answers, others, days):
+    answers["other-releases"] = {"ok": True, "result": others}
     assert first_protect_days() == days

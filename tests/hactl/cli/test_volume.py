@@ -40,7 +40,8 @@ MOVE: dict[str, Any] = {
 
 def answer(daemon: dict[str, Any], state: dict[str, Any] = STATE) -> None:
     daemon["status"], daemon["history"] = ({"ok": True, "result": result} for result in (state, [MOVE]))
-    networks = {"addresses": ["192.0.2.11/24", "198.51.100.11/24"], "probed": True}
+    addresses = ["192.0.2.11/24", "198.51.100.11/24"]
+    networks = {"addresses": addresses, "usable": {"eth0": addresses}, "probed": True}
     daemon["probe-address"] = {"ok": True, "result": {"n1": networks}}
     daemon["change"] = {"ok": True, "result": {}}
     daemon["check-luns"] = {"ok": True, "result": {"layout": {"wwids": ["naa.1"]}}}
@@ -143,13 +144,6 @@ def test_an_interface_can_be_named_while_no_backup_node_is_ready(daemon):
     assert "add --interface n1=eth1" in run("volume", "set", "v1", "--interface", "eth7").output
 
 
-@pytest.mark.parametrize("option", ["--interface=eth1", "--keep-dormancy"])
-def test_a_setting_that_an_older_node_could_not_read_is_refused(daemon, option):
-    answer(daemon)
-    refused = run("volume", "set", "v1", option)
-    assert refused.exit_code == 1 and "too old" in refused.output
-
-
 def test_a_command_whose_outcome_is_unknown_has_an_exit_code_of_its_own(daemon: dict[str, Any]) -> None:
     daemon["status"] = {"ok": True, "result": STATE}
     kind = NoAnswer.__name__
@@ -206,18 +200,6 @@ def test_the_last_backup_is_not_given_up_by_mistake(daemon: dict[str, Any]) -> N
     draining = {**STATE, "nodes": [{**node, "reasons": ["on standby"]} for node in STATE["nodes"]]}
     answer(daemon, {**draining, "volumes": [{**VOLUME, "ready": ["n2"]}]})
     assert run("volume", "move", "v1").exit_code == 1
-
-
-def test_nodes_that_cannot_read_the_new_label_are_no_backups(
-    daemon: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    older = [{**node, "label_format": 4 if node["name"] == "n1" else 2} for node in STATE["nodes"]]
-    answer(daemon, {**STATE, "nodes": older, "volumes": [VOLUME]})
-    for args in (("set", "v1", "--address", "192.0.2.60/24"), ("set", "v1", "--clients", "10.0.0.0/8")):
-        refused = run("volume", *args)
-        assert refused.exit_code == 1 and "nothing was changed" in refused.output
-    refused = run("volume", "rename", "v1", "w1")
-    assert refused.exit_code == 1 and "n2, n3 would keep the old name" in refused.output
 
 
 DOWN = {"state": "down", "server": None, "ready": [], "problems": []}
@@ -337,15 +319,6 @@ def test_a_stopped_volume_gets_its_new_address_alone_and_keeps_the_grace_that_cl
     assert refused.exit_code == 1 and "grace_s of 20: run `hactl volume start v1` first" in refused.output
 
 
-def test_a_server_of_the_release_before_is_not_asked_for_what_it_does_not_know(daemon: dict[str, Any]) -> None:
-    """It would ignore the new lease, and report that it made the change."""
-    older = [{**node, "label_format": 4} for node in STATE["nodes"]]
-    answer(daemon, {**STATE, "nodes": older, "volumes": [VOLUME]})
-    for change in (("--lease-s", "12", "--grace-s", "12"), ("--weight", "3"), ("--threads", "32")):
-        refused = run("volume", "set", "v1", *change)
-        assert refused.exit_code == 1 and "runs an older release" in refused.output
-
-
 def test_a_change_that_takes_a_move_needs_somebody_to_move_to(daemon: dict[str, Any]) -> None:
     alone = {**STATE, "volumes": [{**STATE["volumes"][0], "next": None, "ready": []}]}
     daemon["status"] = {"ok": True, "result": alone}
@@ -404,7 +377,6 @@ def test_volume_show_says_whom_the_grace_period_waits_for(daemon: dict[str, Any]
         ({"running": False, "differing_bytes": 0}, 0, "are identical"),
         ({"running": False, "differing_bytes": 65536}, 5, "differ in up to 64 KiB"),
         ({"running": False}, 1, "was interrupted"),
-        ({}, 1, "older release"),
     ],
 )
 def test_a_comparison_succeeds_only_if_it_found_the_legs_identical(daemon, reply, code, text):

@@ -51,13 +51,6 @@ def test_a_node_that_hears_us_on_one_link_or_does_not_know_or_is_silent_is_not_d
 REPORT = Report(boot="b", term=3, standby=False)
 
 
-def test_all_can_read_what_each_one_reported_that_it_can_also_when_it_is_silent_now() -> None:
-    members = MemberReports(me="n2", overdue_ms=800)
-    for name, newest, readable in (("n1", 3, None), ("n2", 4, True), ("n1", 2, False), ("n1", 3, True)):
-        members.add(name, 7, replace(REPORT, label_format=newest))
-        assert members.read_labels(["n1", "n2"], 3) is readable
-
-
 def known(members: MemberReports, node: NodeView | None = None, *, term: int = 3, base: int = 0) -> bool:
     """Does the report of n1 count?"""
     nodes = {"n1": node or view()}

@@ -58,7 +58,7 @@ EACH: list[Message] = [
 
 @pytest.mark.parametrize("message", EACH, ids=lambda m: type(m).__name__)
 def test_a_message_survives_the_wire(message: Message) -> None:
-    assert messages.decode(json.loads(json.dumps(messages.encode(message)))) == message
+    assert messages.decode(json.loads(json.dumps(messages.encode(message, is_upgraded=True)))) == message
 
 
 FIRST_REPORT = {"boot", "term", "standby", "base", "unfit", "volumes"}

@@ -89,14 +89,6 @@ def test_a_restarted_node_has_everything_after_a_round() -> None:
     assert pair.has == {"a": report("again"), "b": report(v1=IDLE, v2=IDLE, v3=IDLE)}
 
 
-def test_an_older_release_gets_the_whole_every_second() -> None:
-    pair = Pair()
-    pair.ends["a"].take("b", replace(report("b"), deltas=False))
-    pair.ends["a"].publish(report(v1=TAKING, v2=IDLE))
-    pair.ends["a"].repeat()
-    assert pair.sent == [report(v1=TAKING, v2=IDLE)] * 2
-
-
 def test_only_the_next_step_can_wait() -> None:
     assert can_wait(report(v1=IDLE), report(v1=TAKING))
     assert not can_wait(report(v1=TAKING, v2=IDLE), report(v1=IDLE, v2=TAKING))
@@ -110,5 +102,5 @@ def test_the_order_of_a_volume_is_sent_only_when_it_changes():
     second = replace(first, directives={**first.directives, placement_of("2"): order})
     for whole in (first, second):
         pair.ends["a"].publish(whole)
-    assert pair.sent[-1].report.directives.keys() == {MAINTENANCE, placement_of("2")}
+    assert pair.sent[-1].report.directives.keys() == {placement_of("2")}
     assert pair.has["b"] == second

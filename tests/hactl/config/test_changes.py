@@ -176,8 +176,6 @@ def test_a_node_comes_another_goes_and_the_volume_is_served_all_the_time(sim: Sh
 
 def test_a_node_beyond_the_voters_does_not_vote(sim: ShippedSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nodewatch.config.cluster.VOTERS", 3)
-    assert "n1 may run a release without that feature" in refused(sim, ADD_N4[0], **ADD_N4[1])
-    sim.facts = facts(n1=replace(node(), report=replace(node().report, deltas=True)))
     sim.hosts[4].config = replace(sim.hosts[4].config, voter=False)
     sim.requests = [ADD_N4]
     sim.until_done(2)
@@ -346,5 +344,5 @@ def of_this_release():
     return replace(node(), report=replace(node().report, directives={}))
 
 
-def test_the_timing_does_not_change_beside_an_older_release(sim):
-    assert "older release" in refused(sim, "set-timing", values='{"overdue_ms": 900}')
+def test_the_timing_does_not_change_while_a_node_has_not_reported(sim):
+    assert "n2 is unreachable" in refused(sim, "set-timing", values='{"overdue_ms": 900}')

@@ -2,20 +2,18 @@
 
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 
 from hactl.cli.main import main
-from hactl.cluster.config_changes.requests import addition, change_for, edit_of, next_change, refuse_mistakes
+from hactl.cluster.config_changes.requests import addition, edit_of, next_change, refuse_mistakes
 from hactl.config.editable import as_json
 from hactl.config.files import changed
 from hactl.errors import ConfigFileError, RequestRefused
-from hactl.protocol.nodes import AddNode, RemoveNode, SetAddresses, SetSettings
+from hactl.protocol.nodes import AddNode, SetAddresses, SetSettings
 from nodewatch.config.parser import parse_config
 from nodewatch.consensus.membership import change_from
-from tests.hactl.cluster.examples import facts, node
 
 TEXT = (Path(__file__).parents[3] / "docs/examples/hactl.toml").read_text()
 NODES = parse_config(TEXT).addresses
@@ -134,26 +132,3 @@ def test_a_new_node_brings_no_other_setting_than_its_own_agent(name):
     new = AddNode(node="n9", number=9, addresses=("192.0.2.99",), settings={name: "null"})
     with pytest.raises(ConfigFileError, match="exactly one thing"):
         changed(text, addition(before, new))
-
-
-@pytest.mark.parametrize(
-    "wanted",
-    [
-        SetSettings(settings={"cluster.floating_ip_link": '"ipvlan"'}),
-        AddNode(node="n9", number=9, addresses=("192.0.2.99",), settings={"fencing.agent.n9.agent": '"fence_virsh"'}),
-        RemoveNode(node="n2", force=True),
-    ],
-)
-def test_a_change_that_an_older_node_could_not_make_is_refused(wanted):
-    text, cluster = with_power_fencing()
-    files = Mock(cluster=cluster, changes={}, next=lambda change: changed(text, change)[1])
-    files.config.numbers = {"n2": 2}
-    view = Mock(me="n1", nodes={name: Mock(state="alive") for name in NODES})
-
-    def change_with(label_format):
-        report = replace(node().report, ordered_luns=(), label_format=label_format)
-        return change_for(files, wanted, view, facts(**{name: replace(node(), report=report) for name in NODES}))
-
-    assert change_with(12).version == cluster.version + 1
-    with pytest.raises(RequestRefused, match="older release"):
-        change_with(11)

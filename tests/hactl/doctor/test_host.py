@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -54,13 +53,13 @@ def test_an_iscsi_path_without_pings_stalls_for_the_command_timeout(tmp_path, mo
 
 
 @pytest.mark.parametrize("value", ["0", "1"])
-def test_the_facts_name_missing_modules_and_send_a_newer_fact_only_as_a_fault(tmp_path, monkeypatch, value):
+def test_the_facts_name_missing_modules_and_settings(tmp_path, monkeypatch, value):
     (tmp_path / "nsm").write_text(f"{value}\n")
     monkeypatch.setattr(_host, "NSM_USE_HOSTNAMES", tmp_path / "nsm")
     monkeypatch.setattr(_host, "STATE", tmp_path)
     monkeypatch.setattr(_host, "_has_module", lambda name: name in ("nfsd", "ipvlan"))
     for part in ("_read_disks", "_unheard", "_queueing"):
         monkeypatch.setattr(_host, part, tuple)
-    sent = json.loads(_host.encode(_host.collect()))
-    assert sent["missing_modules"] == ["sch_ingress", "cls_bpf", "tcp_diag", "quota_v2"]
-    assert sent.get("nsm_use_hostnames") is (True if value == "1" else None)
+    facts = _host.collect()
+    assert facts.missing_modules == ("sch_ingress", "cls_bpf", "tcp_diag", "quota_v2")
+    assert facts.nsm_use_hostnames is (value == "1")

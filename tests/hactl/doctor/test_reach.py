@@ -103,7 +103,7 @@ def test_a_move_during_the_test_is_not_taken_for_a_wrong_vlan() -> None:
     assert found == {"n1": "ok", "n2": "ok", "n3": "unknown link-unknown"}
 
 
-def test_the_result_of_a_node_with_an_older_release_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_result_of_a_node_that_refuses_the_test_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise RequestRefused("this preflight is not running on n2")
 
@@ -111,7 +111,7 @@ def test_the_result_of_a_node_with_an_older_release_is_unknown(monkeypatch: pyte
     tests = {"n2": link_tests("n2", HOSTS, [SERVED])}
     rows, found = judge_links(tests, {"n2": doctor._links("n2", tests["n2"])})
     text = doctor._text(found, [], rows, [], 1)
-    assert "older release" in text and text.endswith(
+    assert "sent no test packets" in text and text.endswith(
         "no problem found; the result of 1 of the packet tests is unknown."
     )
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from hactl.background import Background, JobOwner
 from hactl.errors import HaError
 from hactl.local_disks import _host_targets, plan, service
 from hactl.local_disks._initiator import IscsiSession
@@ -48,9 +49,9 @@ def kernel(monkeypatch):
 
 
 def node(kernel, name, held=()):
-    unused = dict.fromkeys(("directives", "background", "changed", "rescan"))
+    unused = dict.fromkeys(("directives", "changed", "rescan"))
     given = {"config": lambda: on(name), "key": lambda: NEW_KEY, "backing": lambda: kernel, "held": lambda: held}
-    return service.LocalDisks(**given, **unused)
+    return service.LocalDisks(**given, **unused, jobs=JobOwner(Background(), is_open=False))
 
 
 def look(disks, shared=DISKS):

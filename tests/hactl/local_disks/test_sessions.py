@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from hactl.background import Background, JobOwner
 from hactl.config.local_disks import WWID_PREFIX
 from hactl.local_disks import _initiator, plan, service
 from hactl.volume.storage import _iscsid
@@ -14,8 +15,8 @@ WWID = WWID_PREFIX + "a" * 20
 @pytest.fixture
 def rescans(tmp_path, monkeypatch):
     """Returns a function that shows hactld the session in this state, and counts the resulting rescans."""
-    unused = dict.fromkeys(("config", "key", "directives", "backing", "background", "changed", "rescan"))
-    disks = service.LocalDisks(**unused)
+    unused = dict.fromkeys(("config", "key", "directives", "backing", "changed", "rescan"))
+    disks = service.LocalDisks(**unused, jobs=JobOwner(Background(), is_open=False))
     login = SimpleNamespace(wwid=WWID, address="192.0.2.1", credentials=SimpleNamespace(secret="secret"))
     monkeypatch.setattr(_initiator, "SESSIONS", tmp_path)
 

@@ -87,7 +87,7 @@ def test_a_node_reports_its_own_storage_link(nodes, tmp_path):
     nodes.link_faults[ADDRESSES["n1"]] = "eth1 is down"
     nodes.check(), nodes.check()
     node = unstarted_hactld(tmp_path).node
-    node.disk_watch = nodes.watches["n1"]
+    node.features[0]._watch = nodes.watches["n1"]
     assert "127.0.0.11 is unusable: eth1 is down" in node._report().disk_troubles["disk-n1"]
 
 

@@ -15,7 +15,7 @@ from hactl.snapshots.requests import ManageSnapshots
 from tests.hactl.api.examples import status
 from tests.hactl.cluster.examples import SERVED
 
-SNAPSHOT = {"node": "n1", "volume": "v1", "verb": "list", "name": ""}
+SNAPSHOT = {"node": "n1", "volume": "v1", "verb": "list"}
 TRIAL = {"node": "n1", "session": "", "act": "state", "wwid": ""}
 
 
@@ -32,7 +32,7 @@ TRIAL = {"node": "n1", "session": "", "act": "state", "wwid": ""}
         (AddNode(node="n4", number=4, addresses=("a", "b")), {"node": "n4", "number": "4", "addresses": "a,b"}),
         (WriteStop(volume="v1", node="n1"), {"volume": "v1", "node": "n1"}),
         (EvictClient(volume="v1", client="c", silent_s=0.0), {"volume": "v1", "client": "c", "silent_s": "0.0"}),
-        (ManageSnapshots(**SNAPSHOT, keep=0), {**SNAPSHOT, "keep": "0"}),
+        (ManageSnapshots(**SNAPSHOT, keep=3), {**SNAPSHOT, "keep": "3"}),
         (RunTrial(**TRIAL, args={"a": "b"}, timeout_s=1.5), {**TRIAL, "args": '{"a": "b"}', "timeout_s": "1.5"}),
     ],
 )

@@ -26,19 +26,5 @@ def test_the_code_crosses_the_socket_whatever_the_text_says(tmp_path, monkeypatc
     assert refused.value.refusal is code
 
 
-@pytest.mark.parametrize(
-    ("text", "code"),
-    [
-        ("the configuration cannot be changed now: a change is under way", RefusalCode.BUSY),
-        ("n2 does not have the last change yet; see `hactl node list`", RefusalCode.BUSY),
-        ("another command has changed the exports meanwhile. Nothing was changed", RefusalCode.EXPORTS_CHANGED),
-        ("volume v1 is already on n2", RefusalCode.ALREADY_THERE),
-        ("n2 is not ready to take already; see `hactl status`", RefusalCode.OTHER),
-    ],
-)
-def test_the_text_of_an_older_release_gives_the_code(text, code):
-    assert decode_refusal(text, None).refusal is code
-
-
 def test_a_code_of_a_newer_release_is_an_ordinary_refusal():
     assert decode_refusal("volume v1 is already on n2", "invented-later").refusal is RefusalCode.OTHER

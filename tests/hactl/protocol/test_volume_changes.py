@@ -9,7 +9,6 @@ import pytest
 from hactl.protocol.changes import (
     AddLeg,
     CancelChange,
-    Cancelled,
     ChangeLuns,
     ChangeRequest,
     ChangeSettings,
@@ -38,7 +37,3 @@ ON_THE_SOCKET = [
 def test_a_change_is_written_in_the_flat_format_and_read_back(change: ChangeRequest, text: str) -> None:
     assert to_json(change) == f'{{"volume": "v1", {text}}}'
     assert structure(VolumeChange, json.loads(to_json(change))).request() == change
-
-
-def test_the_empty_reply_of_an_older_release_is_not_taken_for_a_cancellation() -> None:
-    assert structure(Cancelled, {}).cancelled is None

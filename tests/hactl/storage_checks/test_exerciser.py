@@ -10,7 +10,6 @@ from unittest.mock import patch
 
 import pytest
 
-from hactl.background import Background
 from hactl.cluster import placement
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement import PlacementPlan
@@ -46,7 +45,6 @@ class Rig:
             clock=HostClock(monotonic_s=float, unix_ms=lambda: at(self.when).timestamp() * 1000, pause_s=print),
             files=PromptFiles(),
             history=SimpleNamespace(read=self.read_history),  # type: ignore[arg-type]
-            background=Background(),
             move=self.move,
             leading=lambda: self.leading,
             standing_by=lambda: {"v1": ["/dev/sdx"]},

@@ -166,7 +166,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
 
 def test_every_owner_fences_the_data_luns_and_writes_nothing_there(site: Site) -> None:
     site.adopt()
-    assert (site.label.wanted, site.label.format, site.recorded) == ("started", 8, CLIENTS)
+    assert (site.label.wanted, site.recorded) == ("started", CLIENTS)
     assert [site.writers(wwid) for wwid in DATA] == [["n1"], ["n1"]]
     second = site.acquire(2)
     site.acquire(3)

@@ -53,7 +53,7 @@ class Served:
         self.volume: Any = SimpleNamespace(node=node, label=SimpleNamespace(volume="v1"), runtime=runtime)
         self._started: list[asyncio.Task[object]] = []
         monkeypatch.setattr(Background, "start", lambda _, work: self._started.append(asyncio.ensure_future(work)))
-        self.clients = Clients(volumes={"v1": self.volume})
+        self.clients = Clients(volumes={"v1": self.volume}, served=lambda name: self.volume)
         monkeypatch.setattr(_fence_agent, "is_off", self._is_off)
 
     async def on_service(self, call: Callable[[Any], Any]) -> Any:
@@ -109,7 +109,7 @@ def test_what_an_administrator_calls_dead_and_is_heard_meanwhile_is_refused(monk
     served = Served(monkeypatch, row(ON, "idle"), alive=ON)
     wanted = EvictClient(volume="v1", client=f"Linux NFSv4.2 {ON}", silent_s=5)
     with pytest.raises(RequestRefused, match="it is alive"):
-        asyncio.run(served.clients.carry_out(served.volume, wanted))
+        asyncio.run(served.clients.carry_out(wanted))
     assert not served.evicted
 
 

@@ -1,7 +1,6 @@
 """When a volume gets another handle generation."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -38,12 +37,13 @@ def test_a_label_that_release_0_5_0_must_read_keeps_generation_0():
     assert label.handle_generation == with_orders(label, (), CATALOG).handle_generation == 0
 
 
-@pytest.mark.parametrize(("third", "is_first", "is_next"), [(13, True, True), (0, False, True), (12, False, False)])
-def test_a_node_of_an_older_release_prevents_it_and_an_unreachable_one_only_for_a_new_volume(
-    monkeypatch, capsys, third, is_first, is_next
+@pytest.mark.parametrize(
+    ("others", "is_first", "is_next"), [({}, True, True), ({"n3": ""}, False, True), ({"n3": "0.5.0"}, False, False)]
+)
+def test_a_node_of_another_release_prevents_it_and_one_that_never_reported_only_for_a_new_volume(
+    monkeypatch, capsys, others, is_first, is_next
 ):
-    nodes = [SimpleNamespace(name=f"n{n}", label_format=n, votes_only=n == 1) for n in (1, 13, third)]
-    monkeypatch.setattr(handles, "call", lambda request: SimpleNamespace(nodes=nodes))
+    monkeypatch.setattr(handles, "call", lambda request: others)
     assert bool(handles.first_generation()) == is_first and bool(handles.announced_generation(served("a"))) == is_next
     assert capsys.readouterr().err.count("warning") == 2 - is_first - is_next
     assert handles.announced_generation(replace(served("a"), handle_generation=7)) not in (0, 7)

@@ -26,9 +26,9 @@ def place(*named):
 
 
 @pytest.mark.parametrize("setting", [{"interfaces": ("eth1",)}, {"keep_dormancy": True}], ids=str)
-def test_only_a_label_with_a_new_setting_has_format_9(setting):
+def test_the_label_keeps_the_settings(setting):
     label = changed(**setting)
-    assert (label.format, decode(encode(label))) == (9, label)
+    assert decode(encode(label)) == label != LABEL
     assert encode(changed(label, interfaces=(), keep_dormancy=False)) == encode(LABEL)
 
 

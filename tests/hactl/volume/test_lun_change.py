@@ -121,7 +121,6 @@ class Node(FakeService):
             storage=VolumeStorage(luns=self.luns, disk=self.disk),
             executor=self,  # type: ignore[arg-type]
             listed=lambda: {wwid: f"/dev/{wwid}" for wwid in self.storage.units},
-            all_read=lambda label_format: True,
         )
 
     def begin(self, new: str, old: str) -> None:
@@ -243,7 +242,7 @@ def carry_on(storage: Storage, node: Node, folder: Path, monkeypatch: pytest.Mon
 def all_of_it(storage: Storage, node: Node, wanted: set[str]) -> None:
     """Afterwards the volume is on these LUNs, and the others are as new."""
     assert storage.data == wanted == set(storage.sets().devices) and node.change.storage.taken == wanted
-    assert storage.sets().label.format < 5, "an older hactl reads it again"
+    assert not storage.sets().label.luns_changing
     for wwid, unit in storage.units.items():
         if wwid in wanted:
             assert node.disk.handle is not None and unit.state().exclusive_to(node.disk.handle.key.value)

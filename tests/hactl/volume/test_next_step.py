@@ -103,13 +103,6 @@ def test_a_second_order_waits_for_the_first_and_inherits_its_disks():
     assert SPARE in storage_order(storage_directives(other, seen), "").local
 
 
-def test_an_older_release_gets_no_order_and_its_copy_of_one_orders_nothing():
-    with pytest.raises(RequestRefused, match="n3 runs an older release"):
-        storage_directives(REQUEST, reporting(cluster(), "n3", ordered_luns=None))
-    whole = storage_directives(REQUEST, cluster())[storage_of("")]
-    assert (copy := replace(whole, details="")) < whole and storage_order({storage_of(""): copy}, "") is None
-
-
 def test_only_the_host_of_a_disk_changes_its_address():
     seen = reporting(cluster(), "n2", disk_addresses={A: "203.0.113.1", B: "203.0.113.2"})
     assert [(subject, new.address) for subject, new in readdressed_disks(seen)] == [(DISK_SUBJECT + B, "203.0.113.2")]

@@ -9,9 +9,14 @@ from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import NodeNetworks
 from hactl.volume import settings
 
+
+def networks(*addresses):
+    return NodeNetworks(addresses=addresses, usable={f"eth{n}": (each,) for n, each in enumerate(addresses)})
+
+
 NODES = {
-    "n1": NodeNetworks(addresses=("127.0.0.1/8", "10.0.0.11/24", "10.0.1.11/24", "fe80::1/64")),
-    "n2": NodeNetworks(addresses=("10.0.0.12/24", "10.0.1.12/24", "2001:db8::12/64")),
+    "n1": networks("127.0.0.1/8", "10.0.0.11/24", "10.0.1.11/24", "fe80::1/64"),
+    "n2": networks("10.0.0.12/24", "10.0.1.12/24", "2001:db8::12/64"),
     "n3": NodeNetworks(answered=False, heartbeat_addresses=("10.0.0.13",)),
 }
 VOLUMES = {"v2": "10.0.1.50/255.255.255.0,10.0.1.51/24"}
@@ -40,7 +45,6 @@ def place(address: str, servers: tuple[str, ...] = ("n1", "n2", "n3")) -> tuple[
         ("10.9.0.5/24", "n1 has no address in 10.9.0.0/24 .*n3 did not answer"),
         ("10.9.0.5/32", "no node could serve"),
         ("10.0.1.61/30", "no node could serve"),
-        ("10.0.1.61/16", "use the prefix /24"),
     ],
 )
 def test_an_address_that_cannot_be_used_is_refused(address: str, reason: str) -> None:

@@ -19,6 +19,7 @@ from hactl.protocol.codec import encode
 from hactl.snapshots import actions
 from hactl.snapshots.requests import ManageSnapshots
 from hactl.snapshots.upkeep import protect_by_default
+from hactl.volume import admin
 from hactl.volume.timeline import HostClock
 from nodewatch.decode import structure
 from tests.fencing.conftest import label_for
@@ -123,13 +124,13 @@ def test_what_cannot_be_done_is_an_error_that_says_so() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "oldest_format", "after"),
-    [(UNPROTECTED, 13, ADAPTIVE), (UNPROTECTED, 12, UNPROTECTED), (0, 13, 0), (7, 13, 7)],
+    ("before", "others", "after"),
+    [(UNPROTECTED, {}, ADAPTIVE), (UNPROTECTED, {"n3": "0.5.0"}, UNPROTECTED), (0, {}, 0), (7, {}, 7)],
 )
-def test_only_a_volume_without_a_setting_gets_the_default_once_all_nodes_read_it(before, oldest_format, after):
+def test_only_a_volume_without_a_setting_gets_the_default_once_all_nodes_read_it(before, others, after):
     volume = Node().volume
     volume.label = replace(volume.label, thin=True, protect_days=before)
-    volume.node.all_read_labels = lambda label_format: label_format <= oldest_format
+    volume.node.other_releases = lambda: others
     asyncio.run(protect_by_default(volume))
     assert volume.label.protect_days == after
 
@@ -139,3 +140,10 @@ def test_the_order_for_adaptive_protection_has_no_number_that_another_node_would
     assert structure(VolumeChange, json.loads(sent)).request().settings() == {
         "protect_days": ADAPTIVE
     }
+
+
+def test_adaptive_protection_is_refused_until_all_nodes_have_this_release():
+    volume = Node().volume
+    volume.label, volume.node.other_releases = replace(volume.label, thin=True), lambda: {"n2": "0.5.0", "n3": ""}
+    with pytest.raises(RequestRefused, match=r"n2 has 0\.5\.0, n3 has not reported one"):
+        asyncio.run(admin.change(volume, ChangeSettings(volume="v1", adaptive_protection=True)))

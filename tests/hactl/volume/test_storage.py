@@ -50,10 +50,10 @@ def found(label: Label) -> LunSet:
     return LunSet(label=label, devices={wwid: f"/dev/{wwid}" for wwid in label.wwids})
 
 
-def owned(label: Label, *requests: changes.ChangeRequest, all_read: bool = True) -> tuple[LocalVolume, object]:
+def owned(label: Label, *requests: changes.ChangeRequest) -> tuple[LocalVolume, object]:
     """Returns a volume whose label is written to memory, and the result of the last request."""
     identity = Identity(cluster_uuid=CLUSTER, node=1, node_name="n1")
-    node: Any = Mock(devices={wwid: f"/dev/{wwid}" for wwid in "abcw"}, all_read_labels=lambda _: all_read)
+    node: Any = Mock(devices={wwid: f"/dev/{wwid}" for wwid in "abcw"})
     node.config = SimpleNamespace(identity=identity, me="n1", domains={}, cluster=Mock())
     node.config.cluster.timing = Timing()
     handle = Handle(key=identity.key(1), luns=(), label=label)
@@ -89,11 +89,6 @@ def test_closing_a_mirror_closes_the_luns_that_were_opened_to_list_their_keys() 
     lun.close.assert_called_once_with()
 
 
-def test_a_leg_is_added_only_if_all_nodes_know_mirrors() -> None:
-    with pytest.raises(RequestRefused, match="some nodes may run a release"):
-        owned(SINGLE, ADD_LEG, all_read=False)
-
-
 def test_a_leg_that_was_never_reserved_is_dropped_by_a_cancellation() -> None:
     volume, result = owned(SINGLE, ADD_LEG, CANCEL)
     assert result == changes.Cancelled(cancelled=["b", "w"])
@@ -103,7 +98,7 @@ def test_a_leg_that_was_never_reserved_is_dropped_by_a_cancellation() -> None:
 def test_a_mirror_replaces_a_leg_without_a_move_and_releases_it_after_a_cancellation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    volume, _ = owned(MIRROR, REPLACE_LEG, all_read=False)
+    volume, _ = owned(MIRROR, REPLACE_LEG)
     assert (volume.changes.describe(), volume.label.joining) == ("c joins, b leaves", ("c",))
     released: list[str] = []
     monkeypatch.setattr(interface, "_release", lambda handle, device, identity: released.append(device))
@@ -155,14 +150,6 @@ def test_only_a_mirror_can_be_tuned() -> None:
     assert label is not None and (label.sites, label.copy_mb_s) == (("", "east", ""), 7)
     with pytest.raises(RequestRefused, match="not a leg of a mirror"):
         owned(SINGLE, tune)
-
-
-def test_only_a_changed_deadline_or_schedule_needs_the_new_label_format():
-    usual, never = changes.TuneMirror(volume="v1", leg_deadline_s=5), changes.TuneMirror(volume="v1", compare_days=0)
-    assert owned(MIRROR, usual, all_read=False)[0].storage.disk.label.format == 6
-    assert owned(MIRROR, never)[0].storage.disk.label.format == 10
-    with pytest.raises(RequestRefused, match="release"):
-        owned(MIRROR, never, all_read=False)
 
 
 @pytest.mark.parametrize(("label", "action", "reason"), [(SINGLE, "start", "no legs"), (MIRROR, "repair", "action")])

@@ -20,9 +20,9 @@ def changed(label=LABEL, **settings):
     return with_settings(label, checked_settings(ChangeSettings(volume="v1", **settings), (), lease_s=10, grace_s=10))
 
 
-def test_new_settings_need_format_8_and_their_defaults_restore_the_old_format():
+def test_the_label_keeps_the_settings_and_stores_their_defaults_as_nothing():
     label = changed(nfs_versions=("4.2", "3"), mount_options=("usrquota",))
-    assert (label.format, label.nfs_versions, decode(encode(label))) == (8, ("3", "4.2"), label)
+    assert (label.nfs_versions, decode(encode(label))) == (("3", "4.2"), label)
     assert encode(changed(label, nfs_versions=("4.2", "4.1"), mount_options=())) == encode(LABEL)
 
 
