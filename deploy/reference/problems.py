@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+
 from deploy.reference.text import document, table, wrap
-from hactl.protocol.problems.catalogue import CATALOGUE
+from hactl.problems.kinds import CATALOGUE
 
 INTRODUCTION = """`hactl status`, its [JSON](json.md#problem), the metric `hactl_problem_since_seconds` and the
 notifications use these codes. A critical problem affects clients or their data. The column Check has the option with
@@ -11,6 +13,7 @@ which `hactl status` fails for the problem. Each code links to its runbook."""
 
 
 def page() -> str:
+    import_module("hactl.api.handlers")  # It loads every check, and with them all kinds.
     rows = [
         (
             f"[`{kind.code}`](../{kind.runbook})",
@@ -18,6 +21,6 @@ def page() -> str:
             "`--warnings`" if kind.advisory else "`--check`",
             kind.meaning,
         )
-        for kind in CATALOGUE.values()
+        for _, kind in sorted(CATALOGUE.items())
     ]
     return document("Problems", [wrap(INTRODUCTION), table(["Code", "Severity", "Check", "Meaning"], rows)])

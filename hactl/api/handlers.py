@@ -12,26 +12,24 @@ from fencing.model import ReservationState
 from fencing.port import Lun
 from hactl import __version__
 from hactl.api.directives import end_orders, maintenance_status
-from hactl.api.node_status import node_status, refusal_to_start_without, without_state
+from hactl.api.node_status import node_status, refusal_to_start_without
 from hactl.api.recent_log import RecentLog
 from hactl.api.routing import Router
 from hactl.api.server import Streams
 from hactl.api.status import cluster_status
-from hactl.api.status.problems.cluster import unusable_devices
-from hactl.api.status.problems.summary import Onsets
+from hactl.api.status.this_node import own_problems
 from hactl.api.stopping import stop_state
 from hactl.cluster.config_changes import progress
 from hactl.cluster.history.counts import TakeoverCounts
 from hactl.cluster.history.events import subscribe
 from hactl.cluster.history.store import TAKEOVER
-from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.disk_orders import released_disks
 from hactl.cluster.witness import Witness
 from hactl.config.directives import placement_of
-from hactl.config.review import misspelled_volumes
 from hactl.config.storage_orders import settings_of, storage_of
 from hactl.errors import HaError, RequestRefused
 from hactl.node import Node
+from hactl.problems.merging import Onsets
 from hactl.protocol.codec import convert
 from hactl.protocol.handling import handler
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
@@ -47,8 +45,6 @@ from hactl.protocol.nodes import (
     StartWithout,
     StopNode,
 )
-from hactl.protocol.problems import catalogue as kinds
-from hactl.protocol.problems.catalogue import ProblemKind, Symptom
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
 from hactl.protocol.volumes import (
     GetKeys,
@@ -91,7 +87,7 @@ class Handlers:
             plan=node.leader.plan,
             fenced=node.fenced,
             progress=progress.progress(view, node.config.cluster, facts),
-            problems=self._problems(facts),
+            problems=own_problems(node, facts, self.witness, self.exerciser, self.failed_deliveries()),
             view_is_current=node.freshness.view_is_current(facts.now_ms),
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.starting | node.expected.uuids, facts),
@@ -100,7 +96,7 @@ class Handlers:
             devices=node.volumes.node.devices,
         )
         exercise = self.exerciser.show() if self.exerciser is not None else None
-        details = self.onsets.dated(state.problem_details or (), facts.now_unix_ms // 1000)
+        details = self.onsets.dated(state.problem_details, facts.now_unix_ms // 1000)
         return replace(state, exercise=exercise, problem_details=details)
 
     async def note_problems(self) -> None:
@@ -108,29 +104,8 @@ class Handlers:
         if not self.node.volumes.node.turns.busy:
             state = self.state()
             is_informed = state.leader and all(node.ready for node in state.nodes if node.reachable)
-            if is_informed and not any(problem.planned for problem in state.problem_details or ()):
+            if is_informed and not any(problem.planned for problem in state.problem_details):
                 self.node.end_shutdown()
-
-    def _problems(self, facts: ClusterFacts) -> list[Symptom]:
-        """Returns what only this node knows."""
-        node, view = self.node, self.node.view
-        sources: list[tuple[ProblemKind, Iterable[str]]] = [
-            (kinds.CONFIG_WRONG, [node.changes.removed, node.changes.trouble]),
-            (kinds.CONFIG_WRONG, misspelled_volumes(node.config.cluster)),
-            (kinds.STATE_DIRECTORY_FULL, [node.state_check.low]),
-            (kinds.NODE_CONFLICT, view.conflict),
-            (kinds.TASK_FAILING, node.background.problems()),
-            (kinds.EXERCISE_FAILED, self.exerciser.problems() if self.exerciser is not None else ()),
-            (kinds.NODE_WITHOUT_STATE, without_state(view)),
-            (kinds.WATCHDOG_FAILING, [f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else ()),
-            (kinds.QUORUM_WITNESS_LOST, self.witness.problems(view.witness)),
-            (kinds.NOTIFICATION_FAILED, self.failed_deliveries()),
-        ]
-        return [
-            *unusable_devices(node.volumes.unusable, node.volumes.node.devices, facts),
-            *progress.problems(view, node.config.cluster, facts),
-            *(Symptom(kind, text) for kind, texts in sources for text in texts if text),
-        ]
 
     @handler
     async def status(self, request: GetStatus) -> ClusterStatus:

@@ -59,7 +59,7 @@ def _cluster(status: ClusterStatus) -> Iterator[Metric]:
     yield one("hactl_problems", "Number of cluster-wide problems in `hactl status`", len(status.problems))
     began = {
         (each.code, each.severity, each.volume or "", ",".join(each.nodes)): each.since_unix_s or 0
-        for each in status.problem_details or ()
+        for each in status.problem_details
     }
     text = "When each present problem or warning of `hactl status` began, in Unix time"
     yield gauges("hactl_problem_since_seconds", text, ["code", "severity", "volume", "nodes"], began.items())

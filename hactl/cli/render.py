@@ -10,16 +10,15 @@ from typing import TYPE_CHECKING
 import click
 
 from hactl.cli.client import harmless
-from hactl.cli.show.problems import line, problems_of
-from hactl.cli.show.problems import wrong as wrong
+from hactl.cli.show.problems import line
 from hactl.protocol.codec import encode
-from hactl.protocol.status import ON_STANDBY, UNREACHABLE, VolumeState
+from hactl.protocol.status import UNREACHABLE, NodeStanding, VolumeState, Wanted
 
 if TYPE_CHECKING:
+    from hactl.problems import Problem
     from hactl.protocol.history import ClusterEvent, HistoryEntry
     from hactl.protocol.nodes import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
-    from hactl.protocol.problems import Problem
     from hactl.protocol.status import (
         ClusterStatus,
         LogLine,
@@ -59,12 +58,11 @@ def status(state: ClusterStatus, *, verbose: bool = False) -> str:
     term = f" (term {state.term})" if verbose else ""
     watchdog = f" (watchdog {'off' if state.watchdog is None else 'on'})" if verbose else ""
     risks = [harmless(f"volume {row.name}: {_risk(row)}", keep="") for row in state.volumes if row.risk]
-    found = problems_of(state)
+    found = state.problem_details
     sections = {
         "Accepted risks:": risks,
         "Warnings:": [_problem(problem, verbose=verbose) for problem in found if not problem.fails_check],
         "Wrong:": [_problem(problem, verbose=verbose) for problem in found if problem.fails_check],
-        "Reports:": [harmless(text, keep="") for text in wrong(state)] if verbose else [],
     }
     parts = [
         f"cluster {state.cluster}   leader {plain(state.leader)}{term}   "
@@ -176,15 +174,17 @@ def nodes(state: ClusterStatus, details: bool = False, *, brief: bool = False) -
 
 
 def drained(text: str) -> str:
-    """The JSON calls a drained node "on standby", which other products say of a backup node."""
-    return text.replace(ON_STANDBY, "drained")
+    """The history and the placement call a drained node "on standby", which other products say of a backup node."""
+    return text.replace("on standby", "drained")
 
 
 def _ready(node: MemberStatus, state: ClusterStatus) -> bool | str:
     """Names the exceptions if the node is ready for some volumes. `ready` in the JSON means ready for all of them."""
-    excepted = [reason.partition(": ")[0] for reason in node.reasons]
-    usable = any(node.name in (row.server, *row.ready) for row in state.volumes if row.name not in excepted)
-    if node.ready or not usable or not set(excepted) <= {row.name for row in state.volumes}:
+    seen = [row for row in state.volumes if row.wanted == Wanted.STARTED and node.name in row.phases]
+    seen = [row for row in seen if row.is_meant_for(node.name)]
+    excepted = [row.name for row in seen if node.name not in (row.server, *row.ready)]
+    works = (node.state, node.daemon) == (NodeStanding.ALIVE, "ok") and not (node.standby or node.unfit)
+    if node.ready or not works or len(excepted) in (0, len(seen)):
         return node.ready
     return f"except for {', '.join(excepted) if len(excepted) <= 3 else f'{len(excepted)} volumes'}"
 
@@ -195,7 +195,7 @@ def node(one: NodeDetail) -> str:
         f"node {one.name} (number {one.number})   {one.state}   seen from {one.seen_from} {one.seen_ms_ago} ms ago\n",
         *one.verdicts,
         f"generation {one.generation}" + (f", round trip {one.rtt_ms:g} ms" if one.rtt_ms else ""),
-        *[f"not ready: {drained(reason)}" for reason in one.reasons],
+        *[f"not ready: {reason}" for reason in one.reasons],
         *[f"volume {volume}: {phase}" for volume, phase in one.volumes.items()],
     ]
     links = table("link from address state heard_ms_ago rtt_ms loss_percent hears_us why", one.links)

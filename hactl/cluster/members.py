@@ -15,9 +15,6 @@ from hactl.cluster.messages import Report, VolumeReport
 from hactl.config.directives import Directive
 from hactl.config.orders import Orders
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.problems import catalogue as kinds
-from hactl.protocol.problems.catalogue import Symptom
-from hactl.protocol.status import ON_STANDBY, UNREACHABLE
 from nodewatch.ipc.view import NodeView
 
 SAME_NAME = "another volume has the same name"
@@ -367,39 +364,3 @@ def serves_unattended(node: NodeView) -> bool:
 def hears_nothing(node: NodeView) -> bool:
     """Returns whether the node is reachable, but reports that no link brings it this node's heartbeats."""
     return node.state == "alive" and bool(node.links) and all(link.hears_us is False for link in node.links)
-
-
-def node_reasons(node: MemberFacts) -> list[str]:
-    """Why this node could not take a volume now; empty when it could take all of them."""
-    return [symptom.sentence for symptom in node_symptoms(node)]
-
-
-def node_symptoms(node: MemberFacts, drained: bool = False) -> list[Symptom]:
-    """`drained` means that the cluster has stored an order to drain the node."""
-    if not node.alive:
-        return [Symptom(kinds.NODE_UNREACHABLE, UNREACHABLE)]
-    found, report = [], node.report
-    if node.revoked:
-        text = "revoked: its node lease is not renewed until it has released its volumes"
-        found.append(Symptom(kinds.NODE_JOINING, text))
-    if node.daemon != "ok":
-        found.append(Symptom(kinds.DAEMON_DOWN, f"its hactld is {node.daemon}", "see `journalctl -u hactld` there"))
-    if report is None or node.has_restarted:
-        return [*found, Symptom(kinds.NODE_JOINING, "its hactld has not reported yet")]
-    if report.standby and drained:
-        found.append(Symptom(kinds.NODE_DRAINED, "drained", listed=ON_STANDBY))
-    elif report.standby:
-        kind = kinds.NODE_JOINING if report.without_state else kinds.NODE_DRAINED
-        step = "if this lasts, run `hactl node resume` there"
-        found.append(Symptom(kind, "drained locally, or still joining", step, listed=ON_STANDBY))
-    if report.unfit:
-        found.append(Symptom(kinds.NODE_UNFIT, report.unfit))
-    if report.scanning:
-        found.append(Symptom(kinds.NODE_JOINING, "its hactld has not read all its disks yet"))
-    for volume, each in sorted(report.volumes.items()):
-        # A node cannot take a volume back until it has left it, although it is not revoked for that (P5).
-        unready = not (each.may_serve if each.holding else each.ready) and each.wanted == "started"
-        if unready and (each.why or not report.unfit):
-            kind, text = kinds.VOLUME_MOVING if each.holding else kinds.NODE_NOT_READY, each.why or "not ready"
-            found.append(Symptom(kind, text, volume=volume, listed=f"{volume}: {text}"))
-    return found

@@ -17,6 +17,7 @@ from hactl.api.handlers import Handlers
 from hactl.api.leading import LeaderCommands, place
 from hactl.api.recent_log import RecentLog
 from hactl.api.routing import Router
+from hactl.api.status.problems import LOCAL_CHECKS
 from hactl.background import Background, JobOwner
 from hactl.backup.driver import BackupDriver
 from hactl.cluster.config_changes.agreement import Changes
@@ -170,6 +171,7 @@ class DaemonParts:
             background=background,
             is_move_due=lambda volume_uuid, epoch: is_move_due(directives.known, volume_uuid, epoch),
             is_removed=lambda volume_uuid: volume_uuid in removed_volumes(directives.known),
+            checks=LOCAL_CHECKS,
             turns=make_turns(),
             idle_elsewhere=self._idle_elsewhere,
         )

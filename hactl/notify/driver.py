@@ -24,6 +24,7 @@ from hactl.notify import courier
 from hactl.notify.ledger import Ledger, merged
 from hactl.notify.message import Notice, compose, trial_notice
 from hactl.notify.policy import LOOK_S, News, NotifyPolicy, Overview, delivered
+from hactl.notify.problems import NOTIFICATION_FAILED
 from hactl.notify.requests import (
     HEARTBEAT,
     NOTIFY_SUBJECT,
@@ -41,7 +42,6 @@ from hactl.protocol.codec import encode
 from hactl.protocol.handling import handler
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.nodes import DirectiveIssued
-from hactl.protocol.problems.catalogue import NOTIFICATION_FAILED
 from hactl.protocol.status import ClusterStatus
 
 _log = logging.getLogger(__name__)

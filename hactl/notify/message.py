@@ -9,22 +9,15 @@ from datetime import UTC, datetime, timedelta
 from fs.nfs.clients import printable
 from hactl.notify.ledger import Ledger, SeenProblem
 from hactl.notify.policy import News, Overview
+from hactl.problems import Problem, Severity
+from hactl.problems.kinds import kind_by_code
 from hactl.protocol.codec import convert
 from hactl.protocol.history import HistoryEntry
-from hactl.protocol.problems import Problem, Severity
-from hactl.protocol.problems.catalogue import (
-    DISK_UNUSABLE,
-    MIRROR_DEGRADED,
-    NO_BACKUP_NODE,
-    NODE_NOT_READY,
-    SINGLE_COPY,
-)
 
 DOCS = "/usr/share/doc/hactl"
 INFO = "info"
 _TITLE_MAX = 160
 _LISTED_MAX = 20
-_EFFECTS = {kind.code for kind in (MIRROR_DEGRADED, NO_BACKUP_NODE, NODE_NOT_READY, SINGLE_COPY)}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,7 +111,7 @@ def _causes_first(problems: Iterable[Problem]) -> list[Problem]:
     redundancy. The error of a device does not say whose disk has failed."""
 
     def rank(problem: Problem) -> tuple[bool, ...]:
-        is_vague, is_effect = problem.code == DISK_UNUSABLE.code, problem.code in _EFFECTS
+        is_vague, is_effect = problem.code == "disk-unusable", kind_by_code(problem.code).is_effect
         return problem.severity != Severity.CRITICAL, is_vague, problem.volume is not None, is_effect
 
     return sorted(problems, key=rank)

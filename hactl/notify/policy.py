@@ -19,9 +19,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from hactl.cluster.problems import NODE_UNREACHABLE
 from hactl.notify.ledger import Ledger, SeenProblem
 from hactl.protocol.history import HistoryEntry
-from hactl.protocol.problems.catalogue import NODE_UNREACHABLE
 
 LOOK_S = 2.0
 SETTLE_S, EARLY_S, LATE_S = 8, 20, 40

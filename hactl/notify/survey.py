@@ -12,10 +12,10 @@ from hactl.cluster.messages import ProblemReport
 from hactl.node import Node
 from hactl.notify.ledger import SeenProblem
 from hactl.notify.policy import DAY_S, LOOK_S, Overview
+from hactl.problems import Problem
 from hactl.protocol.codec import convert
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.problems import Problem
 from hactl.protocol.status import ClusterStatus, Wanted
 
 STEADY_S = 2.5 * LOOK_S
@@ -68,7 +68,7 @@ class ProblemSurvey:
         """Also shares the problems that other nodes might not see, and those of which this node is the observer."""
         node, me, quorum, peers = self.node, state.me, state.quorum, self.peers()
         now_s, unix_s = node.clock.monotonic_s(), int(node.clock.unix_ms()) // 1000
-        own = keyed(state.problem_details or ())
+        own = keyed(state.problem_details)
         self.shared = {key: each for key, each in own.items() if not each.volume or key in observed}
         self._heard_since_s = {name: self._heard_since_s.get(name, now_s) for name in peers}
         steady = [name for name, since_s in self._heard_since_s.items() if now_s - since_s >= STEADY_S]

@@ -7,14 +7,10 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 
+from hactl.problems import Problem
 from hactl.protocol.codec import DaemonRequest, Payload
-from hactl.protocol.problems import Problem
 
-ON_STANDBY = "on standby"
-"""The reason that is shown for a node on standby. Decisions use `MemberStatus.standby`."""
 UNREACHABLE = "unreachable"
-MAY_BE_SERVED = "it may be served"
-NO_BACKUP, ONE_COPY = "no other node could take it now", "its data is only on"
 LEGS_DIFFER = "the legs of its mirror differ"
 CLONES_REMEDY = "give each of them its own host name or nfs4_unique_id: docs/manual/clients.md#cloned-clients"
 
@@ -335,8 +331,8 @@ class ClusterStatus(Payload):
     volumes: tuple[VolumeStatus, ...]
     missing_volumes: tuple[MissingVolume, ...] = ()
     problems: tuple[str, ...]
-    problem_details: tuple[Problem, ...] | None = None
-    """All problems of the cluster, its nodes and its volumes. Releases up to 0.4.1 send only their sentences."""
+    problem_details: tuple[Problem, ...] = ()
+    """All problems of the cluster, its nodes and its volumes."""
     maintenance: MaintenanceStatus | None = None
     exercise: ExerciseStatus | None = None
     witness: WitnessStatus | None = None

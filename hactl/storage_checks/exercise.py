@@ -20,9 +20,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from hactl.cluster.members import ClusterFacts, node_reasons
+from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import OrderNumber
 from hactl.cluster.placement import PlacementPlan
+from hactl.cluster.problems import obstacles, reason
 from hactl.protocol.phases import VolumePhase
 from nodewatch.config.options import Window
 
@@ -95,8 +96,8 @@ def next_swap(
     if facts.maintenance:
         return "", "maintenance mode is on"
     for name, node in sorted(facts.nodes.items()):
-        if reasons := node_reasons(node):
-            return "", f"{name} is not ready: {reasons[0]}"
+        if obstacle := next(obstacles(node), None):
+            return "", f"{name} is not ready: {reason(obstacle)}"
     for name, stable in served.items():
         if not stable and facts.wanted(name) == "started":
             return "", f"{name} has no stable primary"

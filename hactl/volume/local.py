@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -18,28 +18,26 @@ from hactl.cluster.messages import (
     DELAYED,
     ORDER_NONE,
     ClientLinkReport,
-    MirrorReport,
     OrderReport,
     PoolReport,
+    ProblemReport,
     VolumeReport,
 )
 from hactl.config.local_disks import is_local
 from hactl.config.settings import Config
 from hactl.errors import RequestRefused
+from hactl.problems import Problem
 from hactl.protocol.codec import convert
 from hactl.protocol.metrics import VolumeCondition
-from hactl.protocol.problems import catalogue as kinds
-from hactl.protocol.problems.catalogue import ProblemKind
 from hactl.volume import state_machine
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.health.monitor import HealthMonitor
-from hactl.volume.health.space import shortage, space_of
+from hactl.volume.health.space import space_of
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
 from hactl.volume.state_machine.verdict import REPAIRABLE
 from hactl.volume.steps.batch import CallBatch
-from hactl.volume.steps.executor import repair_advice
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
 from hactl.volume.storage.interface import VolumeStorage
@@ -85,6 +83,8 @@ class NodeContext:
     """Returns the current reports of the other nodes about their links for a volume."""
     link_count: Callable[[], int]
     """Returns the number of links in the whole cluster."""
+    checks: Sequence[Callable[[LocalVolume], Iterable[Problem]]] = ()
+    """They find the problems that the report of a volume carries."""
     is_own_disk: Callable[[str], bool] = lambda wwid: False
     """Returns whether this node itself exports the disk with this WWID."""
     is_arriving: Callable[[str], bool] = lambda wwid: False
@@ -108,7 +108,7 @@ class NodeContext:
     turns: Turns = field(default_factory=lambda: Turns(1))
     copy_turns: CopyTurns = field(default_factory=CopyTurns)
     polled_mirrors: set[object] = field(default_factory=set)
-    """The upkeep of each mirror that is not calm."""
+    """The upkeep of each busy mirror."""
     batch: CallBatch = field(default_factory=CallBatch)
     idle_elsewhere: Callable[[], Container[str]] = tuple
     """Returns the UUIDs of the mirrors that a working primary reports as idle."""
@@ -204,43 +204,16 @@ class LocalVolume:
         load = await self.runtime.executor.nfs_load() if self.served else None
         usage = self.usage if self.served else None
         if usage and (states := self.storage.disk.states()):
-            usage = replace(usage, mirror=(len(states) - len(self.lacking), len(self.lacking)))
+            in_order = sum(state in (MemberState.COMPLETE, MemberState.WITNESS) for state in states.values())
+            usage = replace(usage, mirror=(in_order, len(states) - in_order))
         repairs = {fault.value: self.monitor.repairs[fault] for fault in REPAIRABLE}
         return VolumeCondition(paths=(self.paths.working, self.paths.lost), usage=usage, repairs=repairs, load=load)
 
-    @property
-    def lacking(self) -> list[str]:
-        states, well = self.storage.disk.states(), (MemberState.COMPLETE, MemberState.WITNESS)
-        return [f"{wwid} of its mirror is {state}" for wwid, state in states.items() if state not in well]
-
-    def _outdated_disks(self) -> str:
-        """Describes a mirror without a mirror witness."""
-        in_sync, lost = self.usage.mirror if self.usage is not None and self.runtime.machine.holding else (0, 0)
-        return f"{in_sync} of {in_sync + lost} disks of its mirror are up to date" if lost else ""
-
-    def _degraded(self, legs: MirrorReport | None) -> str:
-        """Which of its paths and, while it is served here, of its mirror's disks are lost; "" = none."""
-        parts = self.paths.trouble, self._outdated_disks(), *self.lacking, legs.difference if legs else ""
-        return "; ".join(filter(None, parts))
-
-    def _troubles(self, failure: str) -> dict[ProblemKind, str]:
-        """Returns what is wrong with the served volume. An empty text means that nothing is."""
-        impaired = "; ".join(filter(None, (failure, self.services, *self.failed_chores.values())))
-        return {
-            kinds.SERVICE_IMPAIRED: impaired,
-            kinds.SNAPSHOTS_IMPAIRED: self.snapshot_trouble,
-            **({kinds.VOLUME_FULL: self.pool.problem} if self.pool and self.pool.problem else {}),
-            kinds.FILE_SYSTEM_ERRORS: self._recorded_errors(),
-        }
-
-    def _warnings(self) -> dict[ProblemKind, str]:
-        """Returns what `why` omits, because releases up to 0.4.1 did not report it."""
-        is_explained = self.pool is not None and self.pool.is_exhausted
-        found = shortage(self.usage) if self.usage and not is_explained else {}
-        if self.pool and self.pool.warning:
-            found.pop(kinds.VOLUME_ALMOST_FULL, None)
-        failed = (f"its {job} backup {what}" for job, what in sorted(self.failed_backups.items()))
-        return found | {kinds.BACKUP_FAILED: "; ".join(failed)}
+    def failure(self) -> str:
+        """Returns why this node could not take the volume, or why its last step failed."""
+        machine, unready = self.runtime.machine, self.gone or self.unready()
+        is_halted = machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED)
+        return machine.failure if is_halted or (not unready and machine.failed != ORDER_NONE) else unready
 
     def key_and_epoch(self) -> tuple[int, int]:
         """Of this node's handle; without one, 0 and the label's epoch."""
@@ -253,25 +226,17 @@ class LocalVolume:
         if handle and handle.label and handle.label.epoch > label.epoch:
             label = handle.label  # The leader obeys the report with the newest epoch, so its settings must be as new.
         idle = machine.phase is VolumePhase.STANDBY
-        unready = why = self.gone or self.unready()
-        if machine.phase in (VolumePhase.STUCK, VolumePhase.SUSPENDED) or (not why and machine.failed != ORDER_NONE):
-            why = machine.failure
-        troubles = self._troubles(why) if self.served else {}
-        why = "; ".join(filter(None, troubles.values())) or why
+        why = "" if self.served else self.failure()
         health, legs = self.monitor.health, self.storage.disk.mirror_report()
         fault, explanation = self._fault()
         if fault and not (fault == DELAYED and why):
             why = explanation
-        if not why and self.served and self.runtime.just_resumed:
-            why = troubles[kinds.VOLUME_MOVING] = "it has only just resumed after an interruption"
-        causes = {kinds.PATH_LOST: self.paths.trouble, kinds.MIRROR_DEGRADED: self._outdated_disks()}
-        causes |= (self._warnings() if self.served else {}) | {kind: text for kind, text in troubles.items() if text}
         return convert(
             VolumeReport,
             label,
             phase=str(machine.phase),
             holding=machine.holding or machine.phase is VolumePhase.LISTENING,
-            ready=machine.holding or (idle and not (unready or unfit)),
+            ready=machine.holding or (idle and not (self.gone or self.unready() or unfit)),
             why=why,
             order=machine.order,
             failed=machine.failed,
@@ -301,8 +266,8 @@ class LocalVolume:
             left=self.runtime.executor.timeline.left,
             sealed=self.runtime.executor.timeline.sealed,
             nfs=self.runtime.executor.clients if machine.phase in SERVED else None,
-            degraded=self._degraded(legs),
-            causes={kind.code: text for kind, text in causes.items() if text},
+            problems=tuple(convert(ProblemReport, found) for check in self.node.checks for found in check(self)),
+            lost_paths_to=self.paths.affected,
             mirror=self.storage.disk.states(),
             legs=legs,
             members=self._members(),
@@ -339,11 +304,6 @@ class LocalVolume:
         if machine.phase is VolumePhase.RECLAIMING:
             return DELAYED, f"new opens wait for clients to reclaim their state; see `hactl client list {machine.name}`"
         return DELAYED, f"the volume is still in the phase {machine.phase}, and clients may be waiting"
-
-    def _recorded_errors(self) -> str:
-        if self.usage is None or not self.usage.errors:
-            return ""
-        return f"the file system has recorded errors; to repair it, {repair_advice(self.label.volume)}"
 
     def unready(self) -> str:
         """What the last check found, if it is not too old; "" = this node could take the volume."""

@@ -36,9 +36,10 @@ def lab():
         yield made
 
 
-def await_problem(lab, text):
+def await_problem(lab, node, text):
     def lines():
-        return [problem for problem in status(lab.with_role(HostRole.NODE))["problems"] if text in problem]
+        problems = status(lab.with_role(HostRole.NODE))["problems"]
+        return [problem for problem in problems if problem.startswith(f"node {node}: ") and text in problem]
 
     began_s = time.monotonic()
     wait_until(lines, f"the status to say {text!r}", 90, every_s=1)
@@ -101,14 +102,14 @@ def test_a_filter_that_spares_the_sessions_is_reported_and_prevents_a_new_volume
         refusal = lab.hosts["n1"].sh(f"! {ADD.format('/dev/ubdc')}", timeout_s=120)
         assert f"on n2, the storage path to n3 at 10.77.1.13 port 9749 {text}" in refusal
         assert len(lab.hosts["n3"].sh("ls /var/lib/hactl/disks/*.img").split()) == 1
-        await_problem(lab, f"on n1, the storage path to n3 at 10.77.2.13 port 9749 {text}")
+        await_problem(lab, "n1", f"the storage path to n3 at 10.77.2.13 port 9749 {text}")
 
 
 def test_a_storage_link_is_missed_and_may_return_with_another_name_and_mac_address(lab):
     node = backup(lab)
     link = interface(node, SAN)
     with changed(lab, node, f"ip link set {link} down", f"ip link set {link} name ens9 address 02:00:00:00:09:09 up"):
-        await_problem(lab, f"on {node.name}, the storage address {node.addresses[SAN]} is unusable: {link} is down")
+        await_problem(lab, node.name, f"the storage address {node.addresses[SAN]} is unusable: {link} is down")
 
 
 def test_clients_follow_a_new_mac_address_of_the_primary(lab):
@@ -139,8 +140,8 @@ def test_a_full_thin_pool_and_a_shrunk_device_are_named(lab):
     wait_until(lambda: status([node])["volumes"][-1]["state"] == "serving", "the new volume")
     primary = lab.hosts[status([node])["volumes"][-1]["server"]]
     primary.sh("dd if=/dev/zero of=/srv/v2/filler bs=1M count=180 conv=fsync", timeout_s=180)
-    await_problem(lab, "on n2, the thin pool pool below")
+    await_problem(lab, "n2", "the thin pool pool below")
     node.sh(reload, "pool", f"0 1048576 {POOL}")
     await_health(lab)
     node.sh(reload, "leg", "0 262144 thin /dev/mapper/pool 0")
-    await_problem(lab, "has shrunk to 128 MiB")
+    await_problem(lab, "n2", "has shrunk to 128 MiB")

@@ -36,7 +36,7 @@ def test_a_drained_node_stays_drained_through_its_reboot_and_a_change_of_leader(
     def only_drained():
         now = status([drained])
         reasons = {node["name"]: node["reasons"] for node in now.get("nodes", []) if node["reasons"]}
-        return reasons == {drained.name: ["on standby"]} and now["volumes"][0]["state"] == "serving"
+        return reasons == {drained.name: ["drained"]} and now["volumes"][0]["state"] == "serving"
 
     assert [changed(others[0], f"node drain {drained.name}") for _ in range(2)] == [True, False]
     power_cycle(drained)

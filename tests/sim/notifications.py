@@ -16,7 +16,6 @@ from itertools import count
 from types import SimpleNamespace as Fake
 from unittest.mock import patch
 
-from hactl.api.status.problems.summary import Onsets
 from hactl.background import Background
 from hactl.config.directives import Directive, Directives
 from hactl.errors import NoAnswer
@@ -25,9 +24,10 @@ from hactl.notify.courier import DELIVERY_S, Delivery
 from hactl.notify.driver import SETTINGS, Notifier
 from hactl.notify.settings import NotifySettings
 from hactl.notify.survey import ProblemSurvey
+from hactl.problems import Problem
+from hactl.problems.merging import Onsets
 from hactl.protocol.codec import encode
 from hactl.protocol.history import HistoryEntry
-from hactl.protocol.problems import Problem
 
 from .parallel import print_counts
 

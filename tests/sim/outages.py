@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from fencing.testing.fake import FakeLabels
-from hactl.cli.show.problems import wrong
 
 if TYPE_CHECKING:
     from hactl.protocol.status import ClusterStatus
@@ -43,8 +42,10 @@ def complaints(host: Host) -> list[str] | None:
     status = status_on(host)
     if status is None:
         return None
-    lines, shown = wrong(status), [problem for problem in status.problem_details or () if problem.fails_check]
-    assert bool(shown) == bool(lines), (lines, shown)
+    shown = [problem for problem in status.problem_details if problem.fails_check]
+    lines = [problem.sentence for problem in shown]
+    listed = status.problems or any(row.reasons for row in status.nodes) or any(row.problems for row in status.volumes)
+    assert bool(shown) == bool(listed or status.maintenance), lines
     assert {volume.name for volume in status.volumes if volume.problems} <= {each.volume for each in shown}, lines
     assert all(each.step and each.since_unix_s is not None and each.code != "reported" for each in shown), shown
     return lines

@@ -33,7 +33,7 @@ def test_a_drained_node_stays_drained_until_it_is_resumed():
         for hosts in ([drained], [cluster.leader()], list(cluster.hosts.values())):
             restart(cluster, *hosts)
             assert server(cluster) is not drained
-            assert all(complaints(host) == [f"node {drained.name}: on standby"] for host in cluster.hosts.values())
+            assert all(complaints(host) == [f"node {drained.name}: drained"] for host in cluster.hosts.values())
         absent = next(host for host in cluster.hosts.values() if host not in (cluster.leader(), drained))
         absent.crash()
         run(cluster, 3000)

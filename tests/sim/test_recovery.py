@@ -8,8 +8,8 @@ from fencing.mirror import members
 from fencing.testing.fake import seed_label
 from fs.mount.mirror import _array, _copier
 from fs.mount.mirror.model import CLEAR_S
-from hactl.api.status.problems import mirror
 from hactl.config.storage_orders import pending_orders
+from hactl.local_disks import problems
 from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S
 
 from .mirror_model.disks import CHUNKS, FOREIGN
@@ -118,7 +118,7 @@ def test_a_restored_mirror_witness_does_not_keep_a_primary_that_can_commit_nothi
 
 
 def test_a_missing_remedy_is_caught(monkeypatch):
-    monkeypatch.setattr(mirror, "_missing_disks", lambda *_: ())
+    monkeypatch.setattr(problems, "is_local", lambda wwid: False)  # No local disk is then reported as missing.
     with pytest.raises(AssertionError, match="no way out"):
         for seed in range(20):
             run_seed(seed)

@@ -2,30 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 
 from fs.health.faults import ServiceFault
 from fs.model import DEFAULT_VERSIONS
 from fs.nfs import grace
-from fs.nfs.clients import printable
 from hactl.api.status.disks import disk_names, lun_change, pending_step
-from hactl.api.status.legs import mirror_disks, name_legs, with_legs
-from hactl.api.status.problems import cluster, mirror, service
-from hactl.api.status.problems.summary import Summary
+from hactl.api.status.legs import mirror_disks, with_legs
+from hactl.api.status.orders import excused
+from hactl.api.status.problems import with_problems
 from hactl.cluster import placement
 from hactl.cluster.explain import count_votes
-from hactl.cluster.members import ClusterFacts, node_symptoms
-from hactl.cluster.messages import ClientCounts, VolumeReport
+from hactl.cluster.members import ClusterFacts
+from hactl.cluster.messages import VolumeReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.cluster.placement.copies import copies_of, newest_report
+from hactl.cluster.problems import ClusterScene, readiness, reason
 from hactl.config.settings import Config
+from hactl.problems import Problem
 from hactl.protocol.codec import convert
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.problems import catalogue as kinds
-from hactl.protocol.problems.catalogue import Symptom
 from hactl.protocol.status import (
-    UNREACHABLE,
     ClusterStatus,
     ConfigProgress,
     CopyStatus,
@@ -41,6 +39,8 @@ from hactl.protocol.status import (
     Wanted,
     WitnessStatus,
 )
+from hactl.volume.changes.next_step import ChangeStep
+from hactl.volume.problems import VolumeScene
 from nodewatch.ipc.view import NodeView, View
 
 STATES: Mapping[str, VolumeState] = {
@@ -61,7 +61,7 @@ def cluster_status(
     plan: PlacementPlan | None,
     fenced: Mapping[str, Mapping[str, str]],
     progress: ConfigProgress,
-    problems: Sequence[Symptom],
+    problems: Iterable[Problem],
     view_is_current: bool = True,
     catching_up: Collection[str] = (),
     missing: Mapping[str, str] | None = None,
@@ -73,15 +73,11 @@ def cluster_status(
     `missing` has the UUID of each started volume that no node reports, and `devices` this node's disks by WWID."""
     missing, plan = missing or {}, plan or placement.begin(view.term, facts)
     informed = view_is_current and all(report is not None for _, report in facts.working())
-    volumes, of_volumes = [], list[Symptom]()
-    for name in facts.volumes():
-        volume, found = volume_status(name, facts, plan, has_all_reports=informed or not view_is_current)
-        doubts = [*service.doubts(volume, view, catching_up, view_is_current=view_is_current, informed=informed)]
-        volumes.append(replace(volume, problems=(*volume.problems, *(each.sentence for each in doubts))))
-        of_volumes += (replace(each, volume=name) for each in (*found, *doubts))
+    has_all_reports = informed or not view_is_current
+    volumes = [volume_status(name, facts, plan, has_all_reports=has_all_reports) for name in facts.volumes()]
     votes = count_votes(view, config.cluster)
     numbers = sorted((number, name) for name, number in config.numbers.items() if name in view.nodes)  # It may lag.
-    reasons = {name: _node_symptoms(name, view.nodes[name], facts) for _, name in numbers}
+    reasons = {name: readiness(name, view.nodes[name], facts) for _, name in numbers}
     state = ClusterStatus(
         cluster=config.cluster.name,
         me=view.me,
@@ -94,7 +90,7 @@ def cluster_status(
         ),
         non_voters=tuple(sorted(config.cluster.non_voters)),
         spare_votes=votes.left - votes.needed,
-        volumes=tuple(volumes),
+        volumes=tuple(volume for volume, *_ in volumes),
         missing_volumes=tuple(MissingVolume(name=name, uuid=uuid) for name, uuid in missing.items()),
         problems=(),
         maintenance=maintenance,
@@ -103,34 +99,21 @@ def cluster_status(
         config=progress,
         watchdog=view.watchdog,
     )
-    first = [*cluster.leadership(state, view_is_current=view_is_current)]
-    first += (cluster.missing_volume(name, informed=informed) for name in missing)
-    last = [*cluster.disks(facts), *cluster.state_directories(state), *cluster.orders(state, facts)]
-    last += cluster.undelivered(facts)
-    sentences = (f"volume {f.volume}: {f.sentence}" if f.volume else f.sentence for f in (*first, *problems, *last))
-    of_nodes = (replace(each, node=name) for name, found in reasons.items() for each in found)
-    summary = Summary(
+    scene = ClusterScene(
         state=state,
-        names={wwid: f"{view.me}:{device}" for wwid, device in (devices or {}).items()} | disk_names(facts),
-        excused=cluster.excused(state, facts),
-        moving=[volume.name for volume in volumes if facts.pending(volume.name)],
+        facts=facts,
+        view=view,
+        view_is_current=view_is_current,
+        informed=informed,
+        catching_up=catching_up,
+        excused=excused(facts),
     )
-    details = summary.problems([*first, *last, *of_volumes, *of_nodes], problems)
-    return replace(state, problems=tuple(filter(None, sentences)), problem_details=tuple(details))
-
-
-def _node_symptoms(name: str, view: NodeView, facts: ClusterFacts) -> list[Symptom]:
-    """`facts` omits a node that only votes. It has no hactld, and is ready when it is reachable."""
-    member, excluded = facts.nodes.get(name), name in facts.orders.fenced
-    found = [] if view.state == "alive" else [Symptom(kinds.NODE_UNREACHABLE, UNREACHABLE)]
-    if member is not None:  # The revocation of a fenced node does not end as `node_symptoms` would say.
-        found = node_symptoms(replace(member, revoked=False) if excluded else member, name in facts.orders.drained)
-    if excluded:
-        text = f"an administrator fenced it, so it serves nothing until `hactl unfence {name}`"
-        step = "" if view.state == "alive" else "find out why it was fenced, before you switch it on"
-        found = [replace(each, shown=each.kind is not kinds.NODE_UNREACHABLE) for each in found]
-        found.append(Symptom(kinds.NODE_FENCED, text, step, listed=text))
-    return found
+    scenes = [
+        VolumeScene(cluster=scene, volume=volume, primary=primary, blocked=plan.blocked.get(volume.name, ""), step=step)
+        for volume, primary, step in volumes
+    ]
+    names = {wwid: f"{view.me}:{device}" for wwid, device in (devices or {}).items()} | disk_names(facts)
+    return with_problems(scene, scenes, of_nodes=chain(*reasons.values()), own=problems, names=names)
 
 
 def _node(
@@ -140,7 +123,7 @@ def _node(
     facts: ClusterFacts,
     fenced: Mapping[str, str] | None,
     cannot_vote: bool,
-    reasons: Sequence[Symptom],
+    reasons: Sequence[Problem],
 ) -> MemberStatus:
     alive, member = view.state == "alive", facts.nodes.get(name)
     report = member.report if member else None
@@ -154,7 +137,7 @@ def _node(
         version=report.version if report else "",
         label_format=report.label_format if report else 0,
         ready=not reasons,
-        reasons=tuple(each.sentence for each in reasons),
+        reasons=tuple(map(reason, reasons)),
         reachable=alive,
         evidence=view.why,
         links=tuple(link.state for link in view.links),
@@ -183,7 +166,8 @@ def _server(volume: str, facts: ClusterFacts) -> tuple[str, VolumeReport | None]
 
 def volume_status(
     volume: str, facts: ClusterFacts, plan: PlacementPlan, *, has_all_reports: bool = True
-) -> tuple[VolumeStatus, list[Symptom]]:
+) -> tuple[VolumeStatus, VolumeReport | None, ChangeStep | None]:
+    """Returns the status without its problems, the report of the primary, and the next step of a change of LUNs."""
     label = facts.latest(volume)
     server, report = _server(volume, facts)
     wanted = facts.wanted(volume)
@@ -221,7 +205,7 @@ def volume_status(
         backups=dict(report.backups or {}) if report else {},
         replay_ms=report.replay_ms if report is not None else None,
         storage_pause_s=report.patience_s if report is not None else None,
-        nfs=_clients(report.nfs) if report is not None and report.nfs is not None else None,
+        nfs=convert(NfsStatus, report.nfs) if report is not None and report.nfs is not None else None,
         mirror=dict(report.mirror) if report is not None else {},
         hosts=copies.hosts,
         disks=mirror_disks(report.mirror if report else {}, newest_report(volume, facts).members, copies.hosts, facts),
@@ -238,27 +222,12 @@ def volume_status(
         awaits_reports=state is VolumeState.DOWN and (not has_all_reports or _may_serve_unreported(label.owner, facts)),
         problems=(),
     )
-    status = with_legs(status, report.legs, facts) if report and report.legs else status
-    found = [
-        *mirror.sickness(status),
-        *service.placement(status, facts, plan.blocked.get(volume, "")),
-        *service.reported(status, facts),
-        *mirror.single_copy(status, copies, report),
-        *mirror.remedies(status, facts, step),
-        *(service.ages(status, report, facts.now_unix_ms // 1000) if report else ()),
-    ]
-    listed = (f"{each.node}: {each.sentence}" if each.node else each.sentence for each in found if each.sentence)
-    return replace(status, problems=tuple(name_legs(text, status, facts) for text in listed)), found
+    return with_legs(status, report.legs, facts) if report and report.legs else status, report, step
 
 
 def _may_serve_unreported(name: str, facts: ClusterFacts) -> bool:
     node = facts.nodes.get(name)
     return node is not None and node.alive and node.serves_unattended and not node.revoked and node.report is None
-
-
-def _clients(counts: ClientCounts) -> NfsStatus:
-    """A primary of release 0.1.0 reports the names as the clients sent them."""
-    return convert(NfsStatus, counts, awaited=tuple(map(printable, counts.awaited)))
 
 
 def _age_s(report: VolumeReport, facts: ClusterFacts) -> int | None:

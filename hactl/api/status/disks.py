@@ -10,6 +10,7 @@ from hactl.cluster.placement import PlacementPlan, candidates
 from hactl.cluster.placement.copies import volume_on
 from hactl.config.local_disks import local_disks
 from hactl.config.storage_orders import storage_order
+from hactl.local_disks.problems import disk_troubles
 from hactl.local_disks.requests import DiskRow
 from hactl.protocol.codec import convert
 from hactl.protocol.luns import ChangeProgress
@@ -31,11 +32,6 @@ def disk_names(facts: ClusterFacts) -> dict[str, str]:
         for wwid, disk in disks.items()
         if disk.node
     }
-
-
-def disk_troubles(wwid: str, facts: ClusterFacts) -> dict[str, str]:
-    troubles = ((node, report.disk_troubles or {}) for node, report in facts.working() if report)
-    return {node: found[wwid] for node, found in troubles if found.get(wwid)}
 
 
 def disk_rows(facts: ClusterFacts) -> list[DiskRow]:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 
 from hactl.cli.client import harmless
-from hactl.protocol.problems import Problem, Severity
-from hactl.protocol.problems.catalogue import REPORTED, VOLUME_DOWN, VOLUME_UNKNOWN
-from hactl.protocol.status import ClusterStatus, VolumeState, VolumeStatus, maintenance_problem
+from hactl.problems import Problem, Severity, ranked
+from hactl.protocol.status import ClusterStatus, VolumeStatus
+
+_DOWN, _UNKNOWN = "volume-down", "volume-unknown"
+"""These codes are documented. Importing their kinds would load the checks, and slow down `hactl status`."""
 
 
 class PluginState(IntEnum):
@@ -28,22 +30,8 @@ class StatusSummary:
     problems: tuple[Problem, ...]
 
 
-def problems_of(state: ClusterStatus) -> Sequence[Problem]:
-    """Each sentence becomes one generic problem if no other problem accounts for them, as from an older hactld."""
-    details = state.problem_details or ()
-    if any(problem.fails_check for problem in details):
-        return details
-    is_out = not state.quorum or any(row.fault or row.state == VolumeState.DOWN for row in state.volumes)
-    severity = Severity.CRITICAL if is_out else REPORTED.severity
-    generic = (
-        Problem(code=REPORTED.code, severity=severity, text=text, step=REPORTED.step, runbook=REPORTED.runbook)
-        for text in wrong(state)
-    )
-    return [*generic, *details]
-
-
 def fails_check(state: ClusterStatus, *, warnings: bool = False) -> bool:
-    return any(warnings or problem.fails_check for problem in problems_of(state))
+    return any(warnings or problem.fails_check for problem in state.problem_details)
 
 
 def line(problem: Problem) -> str:
@@ -51,8 +39,8 @@ def line(problem: Problem) -> str:
 
 
 def summary_of(state: ClusterStatus) -> StatusSummary:
-    found = tuple(sorted(problems_of(state), key=lambda problem: problem.severity != Severity.CRITICAL))
-    down = list(dict.fromkeys(each.volume for each in found if each.code == VOLUME_DOWN.code and each.volume))
+    found = tuple(ranked(state.problem_details))
+    down = list(dict.fromkeys(each.volume for each in found if each.code == _DOWN and each.volume))
     count = f"{len(found)} problems need" if found[1:] else "1 problem needs"
     if not found:
         text = f"Nothing is wrong. {_served(state.volumes)}"
@@ -62,7 +50,7 @@ def summary_of(state: ClusterStatus) -> StatusSummary:
         text = f"{len(down)} volumes are down." if down[1:] else f"Volume {down[0]} is down."
     elif found[0].severity == Severity.CRITICAL:
         text = f"Clients or their data are affected. {count} attention."
-    elif any(problem.code == VOLUME_UNKNOWN.code for problem in found):
+    elif any(problem.code == _UNKNOWN for problem in found):
         text = f"{count} attention. The state of some volumes is not known."
     else:
         text = f"{count} attention. {_served(state.volumes)}"
@@ -95,32 +83,3 @@ def for_nagios(result: PluginState, lines: Sequence[str]) -> str:
 def for_checkmk(result: PluginState, lines: Sequence[str]) -> str:
     """A local check has a single line, in which a backslash and an n separate the lines of the details."""
     return f"{result.value} hactl - " + "\\n".join(text.replace("\\", "/") for text in lines)
-
-
-def wrong(state: ClusterStatus) -> list[str]:
-    """Lists each sentence once. The JSON repeats that of a volume for every node, and among each node's reasons."""
-    listed = {(row.name, problem) for row in state.volumes for problem in row.problems}
-    lines = [*([maintenance_problem(state.maintenance)] if state.maintenance else []), *state.problems]
-    for node in state.nodes:
-        for reason in node.reasons:
-            volume, _, cause = reason.partition(": ")
-            if (volume, f"{node.name}: {cause}") not in listed:
-                lines.append(f"node {node.name}: {reason}")
-    names = {node.name for node in state.nodes}
-    return lines + [f"volume {row.name}: {problem}" for row in state.volumes for problem in _merged(row, names)]
-
-
-def _merged(volume: VolumeStatus, nodes: Collection[str]) -> list[str]:
-    """Names all nodes with the same cause on one line. An outage and its only cause share a line, too."""
-    general: list[str] = []
-    nodes_by_cause: dict[str, list[str]] = {}
-    for problem in dict.fromkeys(volume.problems):
-        node, _, cause = problem.partition(": ")
-        if node in nodes:
-            nodes_by_cause.setdefault(cause, []).append(node)
-        else:
-            general.append(problem)
-    causes = [f"{', '.join(names)}: {cause}" for cause, names in nodes_by_cause.items()]
-    if volume.state == VolumeState.DOWN and len(general) == len(causes) == 1:
-        return [f"{general[0]}; {causes[0]}"]
-    return general + causes

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import NewLinksReport
-from hactl.protocol.problems import catalogue as kinds
-from hactl.protocol.problems.catalogue import Symptom
+from hactl.problems import Problem
+from hactl.problems.kinds import WARNING, ProblemKind
 from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.links import links_of
@@ -81,7 +81,24 @@ def progress(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> ConfigP
     )
 
 
-def problems(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> list[Symptom]:
+CONFIG_CHANGING = ProblemKind(
+    "config-changing",
+    WARNING,
+    "The configuration, the cluster key or the heartbeat links are being changed.",
+    "keep all nodes running until the change has ended",
+    "manual/nodes.md#how-a-change-proceeds",
+    planned=True,
+)
+CONFIG_WRONG = ProblemKind(
+    "config-wrong",
+    WARNING,
+    "The configuration of a node has a mistake, or differs from that of the others.",
+    "run `hactl config check` on {node}, and compare hactl.toml on all nodes",
+    "HactlNodeProblems",
+)
+
+
+def problems(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> list[Problem]:
     """For `hactl status`: a change in progress, and nodes with another configuration."""
     state = progress(view, cluster, facts)
     lines = []
@@ -105,5 +122,4 @@ def problems(view: View, cluster: ClusterConfig, facts: ClusterFacts) -> list[Sy
         for name in view.config_mismatch
         if not 0 < state.versions[name] < state.version
     ]
-    changing = (Symptom(kinds.CONFIG_CHANGING, text) for text in lines)
-    return [*changing, *(Symptom(kinds.CONFIG_WRONG, text) for text in differing)]
+    return [*map(CONFIG_CHANGING, lines), *map(CONFIG_WRONG, differing)]

@@ -84,7 +84,7 @@ def _plain(value: Any) -> Any:
         return {name: _plain(getattr(value, name)) for name in sent}
     if isinstance(value, dict):
         return {key: _plain(each) for key, each in value.items()}
-    return value
+    return tuple(map(_plain, value)) if isinstance(value, tuple) else value
 
 
 def decode(body: object) -> Message:
@@ -95,7 +95,7 @@ def decode(body: object) -> Message:
     name = str(fields.pop("kind", None))
     try:
         name, fields = from_0_5(name, fields)
-    except (KeyError, TypeError, ValueError) as wrong:
+    except (AttributeError, KeyError, TypeError, ValueError) as wrong:
         raise MessageError(f"{name}: {wrong!r}") from wrong
     kind = _KINDS.get(name)
     if kind is None:

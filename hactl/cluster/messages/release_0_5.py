@@ -10,7 +10,9 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
-from hactl.protocol.codec import from_text, to_text
+from hactl.problems.kinds import kind_by_code
+from hactl.protocol.codec import encode, from_text, to_text
+from hactl.protocol.phases import VolumePhase
 
 Json = dict[str, Any]
 _REQUESTS: dict[str, tuple[str, Json]] = {
@@ -43,14 +45,44 @@ def for_0_5(kind: str, body: Json) -> tuple[str, Json]:
         # It would drop the assignments without the first, and withdraw its stored orders without the second.
         assign.setdefault("kept_out", [])
         assign["stores_orders"] = True
+    if report := body if kind == "Report" else body.get("report"):
+        for volume in report["volumes"].values():
+            volume |= _causes_for_0_5(volume)
     return kind, body
 
 
 def from_0_5(kind: str, body: Json) -> tuple[str, Json]:
-    """Returns a message of this release as it is. Raises KeyError, TypeError or ValueError for a malformed one."""
+    """Returns a message of this release as it is. A malformed one raises AttributeError, KeyError, TypeError or
+    ValueError."""
     if kind in _VERBS:
         return "NodeRequest", _request_from_0_5(_VERBS[kind], dict(body))
+    if kind == "Report":
+        return kind, _report_from_0_5(body)
+    if kind == "Update" and body.get("report"):
+        return kind, body | {"report": _report_from_0_5(body["report"])}
     return "NodeRequest" if kind == "LeaderRequest" else kind, body
+
+
+def _causes_for_0_5(volume: Json) -> Json:
+    """0.5.0 takes its problems from `causes`, and its sentences from `degraded`."""
+    causes: dict[str, str] = {}
+    for problem in volume["problems"]:
+        causes[problem["code"]] = "; ".join(filter(None, (causes.get(problem["code"]), problem["text"])))
+    sentences = [problem["text"] for problem in volume["problems"] if problem["fails_check"]]
+    lacking = ((wwid, state) for wwid, state in volume["mirror"].items() if state not in ("complete", "witness"))
+    sentences += (f"{wwid} of its mirror is {state}" for wwid, state in lacking)
+    return {"causes": causes, "degraded": "; ".join(sentences)}
+
+
+def _report_from_0_5(report: Json) -> Json:
+    """The `why` of a served volume without a fault only repeats its `causes`."""
+    older = {}
+    for name, volume in report.get("volumes", {}).items():
+        if "problems" not in volume:
+            problems = [encode(kind_by_code(code)(text)) for code, text in (volume.get("causes") or {}).items()]
+            repeats = volume.get("phase") in (VolumePhase.SERVING, VolumePhase.RECLAIMING) and not volume.get("fault")
+            older[name] = volume | {"problems": problems} | ({"why": ""} if repeats else {})
+    return report | {"volumes": report["volumes"] | older} if older else report
 
 
 def _request_for_0_5(request: Json) -> tuple[str, Json]:

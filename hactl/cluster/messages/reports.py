@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from fs.mount.mirror.model import CopyProgress
 from fs.mount.snapshots import PoolUsage
 from hactl.config.directives import Directive
+from hactl.problems import Problem
 from hactl.protocol.changes import LunLayout
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.problems import Problem
 from hactl.protocol.status import LEGS_DIFFER
 from nodewatch.decode import FromAnyRelease
 
@@ -163,7 +163,7 @@ class PlacementReport(LabelReport):
     ready: bool
     """It could take the volume now."""
     why: str
-    """Why it is not ready, what is wrong, or why the last attempt failed."""
+    """Why it is not ready, why the last attempt failed, or why clients cannot use the volume."""
     order: OrderNumber
     """The newest assignment that it follows."""
     failed: OrderNumber = ORDER_NONE
@@ -213,6 +213,11 @@ class SpaceReport(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ProblemReport(Problem, FromAnyRelease):
+    """A problem as nodes share and store it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeReport(PlacementReport):
     """Adds what only the status and the commands use. On the wire, the three parts are one flat object."""
 
@@ -241,12 +246,11 @@ class VolumeReport(PlacementReport):
     replay_ms: int | None = None
     """How long a failover is expected to spend on replaying the journal; only the owner knows."""
     nfs: ClientCounts | None = None
-    """None: it does not serve the volume, or has release e040837."""
-    degraded: str = ""
-    """Which paths or disks of a mirror are lost; it is served all the same."""
-    causes: dict[str, str] | None = None
-    """The parts of `degraded` and of a served volume's `why` that no other field describes, and what else only this
-    node knows, each by its code in `catalogue.py`. It is None from releases up to 0.4.1."""
+    """None: it does not serve the volume."""
+    problems: tuple[ProblemReport, ...] = ()
+    """What the local checks have found (`volume/problems/`). No other field says the same."""
+    lost_paths_to: tuple[str, ...] = ()
+    """The WWIDs of the disks to which it has lost a path."""
     mirror: dict[str, str] = field(default_factory=dict)
     """The state of each LUN of a mirror with a witness; only the owner knows."""
     copy: CopyProgress | None = None
@@ -282,11 +286,6 @@ class NewLinksReport(FromAnyRelease):
 
     version: int
     trouble: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProblemReport(Problem, FromAnyRelease):
-    """A problem as nodes share and store it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

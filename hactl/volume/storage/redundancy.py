@@ -16,6 +16,8 @@ class PathCount:
     working: int = 0
     lost: int = 0
     trouble: str = ""
+    affected: tuple[str, ...] = ()
+    """The WWIDs of the disks that have lost a path."""
 
 
 @dataclass(slots=True)
@@ -25,7 +27,7 @@ class PathCounter:
 
     def count(self, disks: Mapping[str, Mapping[str, str]]) -> PathCount:
         """`disks`: WWID -> path -> what is wrong with it ("" = nothing)."""
-        working, lost, troubles = 0, 0, []
+        working, lost, troubles = 0, 0, {}
         for wwid, paths in disks.items():
             broken = [f"{path} is {state}" for path, state in sorted(paths.items()) if state]
             now = len(paths) - len(broken)
@@ -34,5 +36,5 @@ class PathCounter:
             working, lost = working + now, lost + all_of_them - now
             if now < all_of_them:
                 which = ", ".join(broken) or "the others are gone"
-                troubles.append(f"{now} of {all_of_them} paths to {wwid} work ({which})")
-        return PathCount(working=working, lost=lost, trouble="; ".join(troubles))
+                troubles[wwid] = f"{now} of {all_of_them} paths to {wwid} work ({which})"
+        return PathCount(working=working, lost=lost, trouble="; ".join(troubles.values()), affected=tuple(troubles))

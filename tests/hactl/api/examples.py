@@ -15,11 +15,13 @@ from hactl.api.recent_log import RecentLog
 from hactl.api.status import cluster_status
 from hactl.cluster.history.counts import TakeoverCounts
 from hactl.cluster.members import MemberFacts
+from hactl.cluster.messages import ProblemReport
 from hactl.cluster.placement import PlacementPlan
 from hactl.config.orders import Orders
 from hactl.config.settings import Config, Paths
 from hactl.daemon.parts import DaemonParts
-from hactl.protocol.codec import decode, encode
+from hactl.problems.kinds import kind_by_code
+from hactl.protocol.codec import convert, decode, encode
 from hactl.protocol.history import HistoryEntry, TimedStep
 from hactl.protocol.metrics import NodeMetrics
 from hactl.protocol.status import ClusterStatus, ConfigProgress, MemberStatus
@@ -115,6 +117,15 @@ def typed_status(
         view_is_current=view_is_current,
         missing=missing,
     )
+
+
+def wrong(state: ClusterStatus) -> list[str]:
+    return [problem.sentence for problem in state.problem_details if problem.fails_check]
+
+
+def reported(code: str, text: str = "it is so", step: str = "") -> tuple[ProblemReport]:
+    """Returns the `problems` of a report."""
+    return (replace(convert(ProblemReport, kind_by_code(code)(text, step)), code=code),)
 
 
 ROW = MemberStatus(

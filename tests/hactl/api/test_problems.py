@@ -1,6 +1,8 @@
 """Each problem has a code, a subject, a time, a next step and a runbook."""
 
 import re
+import subprocess
+import sys
 from dataclasses import astuple, replace
 from pathlib import Path
 
@@ -8,13 +10,14 @@ import pytest
 
 from fs.model import Usage
 from fs.mount.snapshots import PoolUsage
-from hactl.api.status.problems.summary import Onsets
 from hactl.cluster.messages import PoolReport
 from hactl.config.directives import Directive, drain_of
 from hactl.config.orders import orders_in_force
-from hactl.protocol.problems.catalogue import CATALOGUE
-from hactl.volume.health.space import shortage, space_of
-from tests.hactl.api.examples import typed_status
+from hactl.problems.kinds import CATALOGUE
+from hactl.problems.merging import Onsets
+from hactl.usage.problems import shortage
+from hactl.volume.health.space import space_of
+from tests.hactl.api.examples import reported, typed_status
 from tests.hactl.cluster.examples import SERVED, gone, node, volume
 from tests.hactl.cluster.test_copies import DIRECTIVES, A, B, W
 
@@ -44,7 +47,15 @@ def test_every_alert_has_a_problem_or_a_reason():
 
 def test_every_kind_is_used():
     source = "".join(path.read_text() for path in (TOP / "hactl").rglob("*.py"))
-    assert [name for name in re.findall(r"^(\w+) = ProblemKind\(", source, re.M) if f"kinds.{name}" not in source] == []
+    names = re.findall(r"^(\w+) = ProblemKind\(", source, re.M)
+    assert len(names) == len(CATALOGUE)
+    assert [name for name in names if len(re.findall(rf"\b{name}\b", source)) < 2] == []
+
+
+def test_the_status_command_loads_no_check():
+    program = "import sys, hactl.cli.show.status; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", program], cwd=TOP, capture_output=True, text=True, check=True).stdout
+    assert "hactl.problems" in loaded.split() and "hactl.problems.kinds" not in loaded.split()
 
 
 def found(state):
@@ -55,8 +66,7 @@ def mirrored(states, others=(), directives=(), **fields):
     """n1 serves a mirror on the local disks of n1 and n2, with its witness on n3."""
     mirror = dict(zip((A, B, W), states, strict=True))
     members = {wwid: state.partition(",")[0] for wwid, state in mirror.items()}
-    degraded = "; ".join(f"{wwid} is {state}" for wwid, state in mirror.items() if state not in ("complete", "witness"))
-    served = volume("serving", device="d", mirror=mirror, members=members, degraded=degraded, **{"causes": {}} | fields)
+    served = volume("serving", device="d", mirror=mirror, members=members, **fields)
     nodes = {"n1": node(served), "n2": node(volume(device="d")), "n3": node()}
     nodes["n3"] = replace(nodes["n3"], report=replace(nodes["n3"].report, volumes={}))
     return typed_status(orders=orders_in_force(DIRECTIVES | dict(directives), NUMBERS, 0), **nodes | dict(others))
@@ -83,13 +93,8 @@ def test_the_absence_of_a_drained_node_is_planned_but_the_failure_of_another_is_
     assert found(state)[1][1:] == ("volume v1: the mirror witness on n3 does not answer", "bring n3 back")
 
 
-def test_what_an_older_primary_says_about_its_disks_is_one_generic_problem():
-    state = mirrored(("complete", "complete", "witness, unreachable"), causes=None)
-    assert [each[:2] for each in found(state)] == [("reported", "volume v1: n1: n3 is witness, unreachable")]
-
-
 def test_the_code_of_a_newer_primary_becomes_a_generic_problem():
-    state = mirrored(("complete", "complete", "witness"), causes={"unheard-of": "it is so"})
+    state = mirrored(("complete", "complete", "witness"), problems=reported("unheard-of"))
     assert [each[:2] for each in found(state)] == [("reported", "volume v1: n1: it is so")]
 
 
@@ -127,8 +132,7 @@ POOL = PoolReport(count=1, used_bytes=0, free_bytes=0, evicted_unix_s=None)
     ("fields", "codes"),
     [
         ({"backups": {"restic": NOW_S - 30 * DAY_S, "offsite": NOW_S - DAY_S}}, ["backup-old"]),
-        ({"backups": {"restic": 0}}, ["backup-old"]),
-        ({"backups": {"restic": 0}, "causes": {}}, []),
+        ({"backups": {"restic": 0}}, []),
         ({"pool": replace(POOL, evicted_unix_s=NOW_S - 10)}, ["snapshots-evicted"]),
         ({"pool": replace(POOL, evicted_unix_s=NOW_S - DAY_S, warning="soon")}, ["snapshot-space-low"]),
         ({"pool": replace(POOL, history_warning="short")}, ["snapshots-evicted"]),
@@ -139,7 +143,7 @@ POOL = PoolReport(count=1, used_bytes=0, free_bytes=0, evicted_unix_s=None)
         ({"snapshot_unix_s": NOW_S - 3 * DAY_S, "snapshot_schedule": ""}, []),
     ],
 )
-def test_old_backups_and_snapshots_are_warnings_that_leave_the_released_sentences_alone(fields, codes):
+def test_old_backups_and_snapshots_are_warnings_that_the_sentences_omit(fields, codes):
     state = typed_status(**SERVED | {"n1": node(volume("serving", **fields))})
     assert [each.code for each in state.problem_details if not each.fails_check] == codes
     assert state.volumes[0].problems == ()
@@ -157,12 +161,12 @@ def test_old_backups_and_snapshots_are_warnings_that_leave_the_released_sentence
 )
 def test_a_volume_is_full_of_data_or_of_inodes(free_bytes, files_free, codes):
     usage = Usage(size_bytes=10 << 30, free_bytes=free_bytes, files_free=files_free, errors=0, mirror=(0, 0))
-    assert [kind.code for kind in shortage(usage)] == codes
+    assert [problem.code for problem in filter(None, [shortage(usage, None)])] == codes
 
 
 def test_a_volume_that_snapshots_have_filled_has_one_problem_with_the_step_of_its_primary():
-    pool = replace(POOL, evicted_unix_s=NOW_S - 10, is_exhausted=True, step="remove that snapshot")
-    served = volume("serving", pool=pool, why="it is full", causes={"volume-full": "it is full"})
+    pool = replace(POOL, evicted_unix_s=NOW_S - 10, is_exhausted=True, problem="no room", step="remove that snapshot")
+    served = volume("serving", pool=pool, problems=(shortage(None, pool),))
     [(code, _, step)] = found(typed_status(**SERVED | {"n1": node(served)}))
     assert (code, step) == ("volume-full", "remove that snapshot")
 

@@ -16,7 +16,7 @@ from hactl.config.orders import Orders
 from hactl.protocol.codec import encode
 from hactl.protocol.status import ClusterStatus
 from tests.hactl.api import examples
-from tests.hactl.api.examples import node_metrics, takeover, typed_status
+from tests.hactl.api.examples import node_metrics, reported, takeover, typed_status, wrong
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, view, volume
 
 FIRST_ORDER = OrderNumber(term=3, number=1)
@@ -66,7 +66,7 @@ def test_a_fault_of_the_service_is_in_the_status_and_in_the_metrics() -> None:
     cut_off = volume("waiting", fault="network", why="interface eth1 is down")
     state = typed_status(**SERVED | {"n1": node(cut_off)})
     assert (state.volumes[0].state, state.volumes[0].fault) == ("suspended", "network")
-    assert render.wrong(state) == ["volume v1: n1: interface eth1 is down"]
+    assert wrong(state) == ["volume v1: n1: interface eth1 is down"]
     disks = {"v1": {"paths": (1, 0), "usage": None, "repairs": {"nfsd": 2}}}
     answer = node_metrics(state, disks)
     samples = {family.name: samples_of(family) for family in metrics.families(answer)}
@@ -75,21 +75,21 @@ def test_a_fault_of_the_service_is_in_the_status_and_in_the_metrics() -> None:
 
 
 def test_a_volume_that_no_node_serves_is_a_problem_even_if_all_nodes_are_ready() -> None:
-    assert render.wrong(typed_status(n1=node(), n2=node(), n3=node())) == ["volume v1: no node serves it"]
+    assert wrong(typed_status(n1=node(), n2=node(), n3=node())) == ["volume v1: no node serves it"]
 
 
 def test_a_node_whose_node_watch_is_silent_does_not_call_a_volume_healthy() -> None:
-    assert "volume v1: its state is unknown" in render.wrong(typed_status(view_is_current=False, **SERVED))[-1]
+    assert "volume v1: its state is unknown" in wrong(typed_status(view_is_current=False, **SERVED))[-1]
 
 
 def test_a_primary_that_receives_no_heartbeats_is_not_called_healthy(monkeypatch):
     monkeypatch.setattr(examples, "ME", replace(examples.ME, links=view(False).links))
-    assert "volume v1: its state may be outdated" in render.wrong(typed_status(**SERVED))[-1]
+    assert "volume v1: its state may be outdated" in wrong(typed_status(**SERVED))[-1]
 
 
 def test_without_a_leader_each_started_volume_is_named():
     assert (
-        render.wrong(typed_status(leader=None, **SERVED))[-1]
+        wrong(typed_status(leader=None, **SERVED))[-1]
         == "volume v1: it cannot fail over until a leader is elected"
     )
 
@@ -97,7 +97,7 @@ def test_without_a_leader_each_started_volume_is_named():
 def test_a_started_volume_that_no_node_reports_is_down():
     state = typed_status(missing={"v2": "uuid-2"}, **SERVED)
     assert encode(state.missing_volumes) == [{"name": "v2", "uuid": "uuid-2"}]
-    assert [line.partition(":")[0] for line in render.wrong(state)] == ["volume v2"]
+    assert [line.partition(":")[0] for line in wrong(state)] == ["volume v2"]
     answer = node_metrics(state)
     (down,) = (family for family in metrics.families(answer) if family.name == "hactl_volume_down")
     assert samples_of(down) == [({"volume": "v1"}, 0), ({"volume": "v2"}, 1)]
@@ -109,15 +109,9 @@ def test_removing_a_volume_is_not_advised_while_reports_are_missing():
         assert problem.startswith("volume v2: ") and ("volume remove" in problem) is advised
 
 
-def test_the_name_of_an_awaited_client_cannot_control_the_terminal():
-    clients = ClientCounts(known=1, awaited=("evil\x1b[2J",), grace_left_s=5)
-    text = render.status(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=clients))}))
-    assert "awaited: evil\\x1b[2J" in text
-
-
 def test_a_failover_is_incomplete_until_the_new_primary_has_counted_its_clients() -> None:
-    assert "is not complete" in render.wrong(typed_status(**SERVED | {"n1": node(volume("reclaiming"))}))[0]
-    assert render.wrong(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=ClientCounts()))})) == []
+    assert "is not complete" in wrong(typed_status(**SERVED | {"n1": node(volume("reclaiming"))}))[0]
+    assert wrong(typed_status(**SERVED | {"n1": node(volume("reclaiming", nfs=ClientCounts()))})) == []
 
 
 def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
@@ -129,7 +123,7 @@ def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
 
 def test_a_lost_path_is_a_problem_of_a_volume_that_is_served() -> None:
     why = "1 of 2 paths to naa.1 work (sdb is transport-offline)"
-    state = typed_status(**{**SERVED, "n1": node(volume("serving", degraded=why))})
+    state = typed_status(**{**SERVED, "n1": node(volume("serving", problems=reported("path-lost", why)))})
     assert f"volume v1: n1: {why}" in render.status(state)
 
 
@@ -194,7 +188,8 @@ def test_an_outage_is_doubted_until_the_other_nodes_have_reported():
 
 def test_a_node_that_an_administrator_fenced_is_named_whether_it_is_on_or_off() -> None:
     fenced = "an administrator fenced it, so it serves nothing until `hactl unfence n3`"
-    for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", fenced))):
+    step = "find out why it was fenced, before you switch it on"
+    for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", f"{fenced}; {step}"))):
         state = typed_status(orders=Orders(fenced=frozenset({"n3"})), **{**SERVED, "n3": member})
         assert [(row.excluded, row.reasons) for row in state.nodes] == [(False, ()), (False, ()), (True, reasons)]
 

@@ -12,7 +12,7 @@ from hactl.cluster import placement
 from hactl.cluster.explain import explain
 from hactl.protocol.codec import encode
 from hactl.protocol.placement import Explain
-from tests.hactl.api.examples import CONFIG, ME, VIEW, typed_status
+from tests.hactl.api.examples import CONFIG, ME, VIEW, typed_status, wrong
 from tests.hactl.api.test_metrics import text
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, facts, gone, node
@@ -102,6 +102,6 @@ def test_only_the_node_that_cannot_vote_may_be_upgraded():
 
 def test_a_full_state_directory_is_a_problem_although_the_node_is_ready():
     state = typed_status(**{**SERVED, "n3": replace(node(), report=replace(node().report, state_full=True))})
-    [problem] = render.wrong(state)
-    assert problem.startswith("/var/lib/hactl is full on n3") and state.nodes[2].ready
+    [problem] = wrong(state)
+    assert problem.startswith("node n3: /var/lib/hactl is full") and state.nodes[2].ready
     assert 'hactl_node_unfit{cluster="demo",node="n3"} 1.0' in text(status=state).splitlines()

@@ -8,7 +8,7 @@ from fencing.label import FORMAT
 from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import STATE, run
 from tests.hactl.cli.test_changes import ok
-from tests.hactl.cluster.examples import SERVED, node, volume
+from tests.hactl.cluster.examples import SERVED, gone, node, volume
 
 NODES = [{**each, "label_format": FORMAT} for each in STATE["nodes"]]
 SNAPSHOTS = [{"name": f"2026122{day}T000000Z", "size_bytes": 1, "used_percent": 1, "mounted": False} for day in "123"]
@@ -19,8 +19,8 @@ SNAPSHOTS = [{"name": f"2026122{day}T000000Z", "size_bytes": 1, "used_percent": 
     [
         (STATE, "ok", "Nothing is wrong. Volume v1 is served."),
         ({**STATE, "volumes": []}, "ok", "Nothing is wrong. There are no volumes."),
-        ({**STATE, "problems": ["from an older hactld"]}, "warning", "1 problem needs attention. Volume v1 is served."),
-        ({**STATE, "quorum": False, "problems": ["no quorum"]}, "critical", f"{STATE['me']} has no quorum."),
+        (status(**SERVED | {"n3": gone()}), "warning", "1 problem needs attention. Volume v1 is served."),
+        (status(n1=node(), n2=node()) | {"quorum": False}, "critical", "n1 has no quorum."),
         (status(**SERVED | {"n1": node(volume("standby"))}), "critical", "Volume v1 is down."),
     ],
 )

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from hactl.cli import render
 from hactl.protocol.codec import encode
-from tests.hactl.api.examples import typed_status
+from tests.hactl.api.examples import reported, typed_status, wrong
 from tests.hactl.cli.examples import run
 from tests.hactl.cluster.examples import SERVED, gone, node, volume
 
@@ -31,7 +31,7 @@ def ready_column(state):
 
 def test_a_wrong_floating_ip_is_one_line_that_names_the_volume():
     state = with_volumes(SERVED, v2=UNREADY)
-    assert render.wrong(state) == [f"volume v2: no node serves it; n1, n2, n3: {NO_NETWORK}"]
+    assert wrong(state) == [f"volume v2: no node serves it; n1, n2, n3: {NO_NETWORK}"]
     assert ready_column(state) == ["except for v2"] * 3
 
 
@@ -45,15 +45,15 @@ def test_the_json_and_the_exit_code_keep_their_meaning(daemon):
 
 def test_different_causes_stay_apart():
     state = typed_status(n1=node(UNREADY), n2=node(volume(ready=False, why="no path")), n3=node(UNREADY))
-    assert render.wrong(state) == [
+    assert wrong(state) == [
         "volume v1: no node serves it",
         f"volume v1: n1, n3: {NO_NETWORK}",
         "volume v1: n2: no path",
     ]
 
 
-def test_a_reason_that_no_volume_lists_stays_with_its_node():
-    assert render.wrong(typed_status(**SERVED | {"n3": node(volume(ready=False))})) == ["node n3: v1: not ready"]
+def test_a_node_that_gives_no_reason_is_still_named():
+    assert wrong(typed_status(**SERVED | {"n3": node(volume(ready=False))})) == ["volume v1: n3: not ready"]
 
 
 def test_a_node_that_can_take_no_volume_is_not_ready():
@@ -73,7 +73,7 @@ def checked(daemon, state, *options):
 
 
 def with_cause(code, text="it is so"):
-    return typed_status(**SERVED | {"n1": node(volume("serving", causes={code: text}))})
+    return typed_status(**SERVED | {"n1": node(volume("serving", problems=reported(code, text)))})
 
 
 def test_a_new_kind_fails_the_plain_check_only_if_clients_are_affected(daemon):
@@ -84,10 +84,9 @@ def test_a_new_kind_fails_the_plain_check_only_if_clients_are_affected(daemon):
     assert checked(daemon, typed_status(**SERVED), "--warnings")[0] == 0
 
 
-def test_the_verbose_status_has_the_code_the_runbook_and_the_reports(daemon):
+def test_the_verbose_status_has_the_code_and_the_runbook(daemon):
     output = checked(daemon, typed_status(**SERVED | {"n3": gone()}), "--verbose")[1]
     assert "node-unreachable, warning; see docs/runbooks/HactlNodeOverdue.md" in output
-    assert output.endswith("Reports:\n  node n3: unreachable\n")
 
 
 def test_nagios_gets_its_exit_codes_and_no_performance_data_from_a_name(daemon):

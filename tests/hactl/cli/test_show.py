@@ -11,7 +11,7 @@ import pytest
 
 from tests.hactl.api.examples import status
 from tests.hactl.cli.examples import STATE, run
-from tests.hactl.cluster.examples import SERVED, node, volume
+from tests.hactl.cluster.examples import SERVED, gone, node, volume
 
 
 def test_status_shows_the_cluster_and_checks_it_when_asked(daemon: dict[str, Any]) -> None:
@@ -19,7 +19,7 @@ def test_status_shows_the_cluster_and_checks_it_when_asked(daemon: dict[str, Any
     assert "Nothing is wrong." in run("status").output
     assert json.loads(run("status", "--json").output) == STATE
     assert run("status", "--check").exit_code == 0
-    daemon["status"] = {"ok": True, "result": {**STATE, "problems": ["no quorum"]}}
+    daemon["status"] = {"ok": True, "result": status(**SERVED | {"n3": gone()})}
     assert run("status").exit_code == 0
     assert run("status", "--check").exit_code == 5
 

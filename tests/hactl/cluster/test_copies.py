@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from fs.mount.mirror.model import CopyProgress
-from hactl.api.status import volume_status
 from hactl.api.status.disks import disk_rows
 from hactl.cluster import placement
 from hactl.cluster.members import MemberFacts
@@ -16,6 +15,7 @@ from hactl.config.directives import DISK_SUBJECT, Directive
 from hactl.config.local_disks import WWID_PREFIX, local_disks
 from hactl.errors import RequestRefused
 from hactl.protocol.nodes import ShareDisk
+from tests.hactl.api.examples import reported, typed_status
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, ordered, volume
 
 A, B, W, SPARE = (WWID_PREFIX + digit * 20 for digit in "abcd")
@@ -35,7 +35,7 @@ def cluster(a="complete", b="complete", *, silent="", served=True, copy=None, **
 
 
 def status(seen):
-    return volume_status("v1", seen, placement.begin(seen.term, seen))[0]
+    return typed_status(orders=seen.orders, **seen.nodes).volumes[0]
 
 
 @pytest.mark.parametrize(
@@ -72,11 +72,10 @@ def test_the_status_has_the_host_and_the_state_of_each_disk(seen, reachable):
 
 @pytest.mark.parametrize(("lost", "n2", "shown"), [([B], gone(), False), ([B, W], gone(), True), ([B], None, True)])
 def test_a_lost_path_is_no_problem_of_its_own_if_the_host_of_the_disk_is_down(lost, n2, shown):
-    causes = {"path-lost": "; ".join(f"0 of 1 paths to {wwid} work" for wwid in lost)}
-    n1 = node(volume("serving", members={A: "complete", B: "stale", W: "witness"}, causes=causes))
+    members, problems = {A: "complete", B: "stale", W: "witness"}, reported("path-lost")
+    n1 = node(volume("serving", members=members, problems=problems, lost_paths_to=tuple(lost)))
     seen = cluster(n1=n1, **({"n2": n2} if n2 else {}))
-    _, symptoms = volume_status("v1", seen, placement.begin(seen.term, seen))
-    assert [each.shown for each in symptoms if each.kind.code == "path-lost"] == [shown]
+    assert ("n1: it is so" in status(seen).problems) is shown
 
 
 def test_the_status_names_a_sick_disk_by_its_host_and_device_with_the_next_step():
@@ -118,7 +117,7 @@ def test_the_primary_knows_a_stale_leg_before_the_others_have_read_the_label():
 def test_the_status_says_where_the_data_is_and_how_long_the_copy_takes():
     assert (status(cluster()).data_on, status(cluster()).problems) == (("n1", "n2"), ())
     shown = status(cluster(b="copying", copy=CopyProgress(percent=5, left_bytes=9, bytes_per_s=1, left_s=190)))
-    assert "its data is only on n1; the copy to n2 takes about 0:03:10 more" in shown.problems
+    assert shown.problems[0].startswith("its data is only on n1; the copy to n2 takes about 0:03:10 more; keep both")
     assert shown.reason_to_keep("n1") == "n1 has the only complete leg of v1 (the copy needs about 190 s more)"
     assert replace(shown, wanted="stopped").reason_to_keep("n1") is None
 

@@ -5,9 +5,10 @@ from dataclasses import replace
 import pytest
 
 from hactl.cluster import placement
-from hactl.cluster.members import ClusterFacts, MemberFacts, MemberReports, node_reasons
+from hactl.cluster.members import ClusterFacts, MemberFacts, MemberReports
 from hactl.cluster.messages import Report
 from hactl.cluster.placement import PlacementPlan
+from hactl.cluster.problems import obstacles, reason
 from nodewatch.ipc.view import NodeView
 from tests.hactl.cluster.examples import node as reporting_node
 from tests.hactl.cluster.examples import view, volume
@@ -229,6 +230,9 @@ def test_a_restarted_leader_lets_nfsd_answer_before_it_revokes_a_node_without_ha
 
 
 def test_a_node_that_hangs_with_a_withdrawn_volume_is_not_ready():
+    def node_reasons(member):
+        return [*map(reason, obstacles(member))]
+
     assert node_reasons(reporting_node(volume("suspended", may_serve=False, why="no disk"))) == ["v1: no disk"]
     assert node_reasons(reporting_node(volume("leaving", may_serve=False))) == ["v1: not ready"]
     for working in (volume("leaving", may_serve=True), volume("serving")):

@@ -1,11 +1,14 @@
-"""The one form of a problem. The status, its JSON, the metrics and the notifications all show these objects."""
+"""The one form of a problem. The status, its JSON, the metrics and the notifications all show these objects.
+
+This package knows no particular problem. Each kind is declared beside its check, and `hactl/api/status/problems.py`
+lists the modules that have checks.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
-
-from hactl.protocol.codec import Payload
 
 
 class Severity(StrEnum):
@@ -18,7 +21,7 @@ class Severity(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Problem(Payload):
+class Problem:
     code: str
     severity: str
     volume: str | None = None
@@ -27,6 +30,7 @@ class Problem(Payload):
     text: str
     """The sentence, without its subject. It may contain names that clients have chosen."""
     step: str
+    """A check leaves it empty unless it knows more than the kind. The status then fills it in."""
     runbook: str
     """A path below docs/."""
     since_unix_s: int | None = None
@@ -52,3 +56,8 @@ class Problem(Payload):
     @property
     def sentence(self) -> str:
         return f"{self.subject}: {self.text}" if self.subject else self.text
+
+
+def ranked(problems: Iterable[Problem]) -> list[Problem]:
+    """Puts the critical problems first, and otherwise keeps their order."""
+    return sorted(problems, key=lambda problem: problem.severity != Severity.CRITICAL)

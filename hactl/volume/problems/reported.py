@@ -1,0 +1,75 @@
+"""The problems of a volume that only one node can see, and that its report carries to the others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from hactl.cluster.messages import VolumeReport
+from hactl.cluster.problems import VOLUME_MOVING
+from hactl.problems import Problem
+from hactl.problems.kinds import CRITICAL, SEE_VOLUME_LOG, WARNING, ProblemKind, kind_by_code
+from hactl.volume.local import LocalVolume
+from hactl.volume.problems import Checks, VolumeScene
+from hactl.volume.steps.executor import repair_advice
+
+SERVICE_IMPAIRED = ProblemKind(
+    "service-impaired",
+    WARNING,
+    "A volume is served, but an export, a quota, a host setting or a unit that follows it has a fault.",
+    SEE_VOLUME_LOG,
+    "manual/troubleshooting.md#client-problems",
+    of_reporter=True,
+)
+FILE_SYSTEM_ERRORS = ProblemKind(
+    "file-system-errors",
+    CRITICAL,
+    "ext4 has recorded errors.",
+    "read the kernel log of the primary, and schedule `hactl volume check {volume}`",
+    "HactlFileSystemErrors",
+)
+
+
+def service(volume: LocalVolume) -> Iterator[Problem]:
+    if not volume.served:
+        return
+    if text := "; ".join(filter(None, (volume.failure(), volume.services, *volume.failed_chores.values()))):
+        yield SERVICE_IMPAIRED(text)
+    if volume.usage and volume.usage.errors:
+        advice = repair_advice(volume.label.volume)
+        yield FILE_SYSTEM_ERRORS(f"the file system has recorded errors; to repair it, {advice}")
+    if volume.runtime.just_resumed and volume.monitor.health.verdict.fault is None:
+        yield VOLUME_MOVING("it has only just resumed after an interruption")
+
+
+PATH_LOST = ProblemKind(
+    "path-lost",
+    WARNING,
+    "A node has lost a path to a disk.",
+    "check that cable, switch and port, and `multipath -ll` on {node}",
+    "HactlPathLost",
+    of_reporter=True,
+)
+
+
+def paths(volume: LocalVolume) -> Iterator[Problem]:
+    if volume.paths.trouble:
+        yield PATH_LOST(volume.paths.trouble)
+
+
+def received(scene: VolumeScene) -> Iterator[Problem]:
+    """Yields what the local checks of all modules have found on each node."""
+    for node, report in scene.reports():
+        for problem in report.problems:
+            kind = kind_by_code(problem.code)
+            if kind is not PATH_LOST or not _lost_only_dead_hosts(scene, report):
+                yield kind(problem.text, problem.step, node=node if kind.of_reporter else "")
+
+
+def _lost_only_dead_hosts(scene: VolumeScene, report: VolumeReport) -> bool:
+    """No cable would bring back the local disk of a node that is down."""
+    members = scene.cluster.facts.nodes
+    dead = {wwid for wwid, host in scene.volume.hosts.items() if host in members and not members[host].alive}
+    return bool(dead) and dead.issuperset(report.lost_paths_to)
+
+
+CHECKS = Checks(volume=(received,), local=(service, paths))
