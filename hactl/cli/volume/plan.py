@@ -13,7 +13,6 @@ from hactl.cli.changes import warn_in_plan
 from hactl.cli.client import Exit, fail
 from hactl.cli.disks.orders import WantedChange
 from hactl.cli.hosts.blockers import deleted_files_warning, move_warning
-from hactl.cluster.messages import HANDED_OVER
 from hactl.errors import HaError
 from hactl.local_disks.commands.local import NodeDisk
 from hactl.protocol.client import call
@@ -102,7 +101,7 @@ def stall_of_move(volume: str) -> str:
     except HaError as unknown:
         return f"the client pause is unknown: {unknown}"
     moves = [takeover for takeover in takeovers if any(step.name == "leave" for step in takeover.steps)]
-    known = [each.stall_ms for each in moves if each.stall_ms is not None and HANDED_OVER not in each.cause][-COUNTED:]
+    known = [each.stall_ms for each in moves if each.stall_ms is not None and not each.after_fault][-COUNTED:]
     if not known:
         return "the client pause is unknown: the history has no planned move of this volume"
     return f"clients wait for up to {max(known) / 1000:.1f} s (planned moves on record: {len(known)})"

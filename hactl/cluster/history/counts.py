@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 
-from hactl.cluster.messages import HANDED_OVER
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.metrics import PlainMetric
 
@@ -46,8 +45,9 @@ class TakeoverCounts:
 def cause_of(takeover: HistoryEntry) -> str:
     """Why another node was to take the volume. "start": it had no server, or was stopped; "move": an administrator or
     an exercise wanted it elsewhere."""
-    if not takeover.from_ or takeover.cause == "started by an administrator":
+    steps = {step.name for step in takeover.steps}
+    if not takeover.from_:
         return "start"
-    if takeover.cause.startswith(f"{takeover.from_} {HANDED_OVER}"):
-        return "failure"
-    return "move" if any(step.name == "leave" for step in takeover.steps) else "failure"
+    if "leave" in steps and not takeover.after_fault:
+        return "move"
+    return "failure" if takeover.after_fault or "detect" in steps else "start"

@@ -82,7 +82,7 @@ def test_takeovers_are_counted_from_zero_and_their_steps_only_add_up() -> None:
     serving = 'hactl_takeovers_total{cause="failure",cluster="demo",result="serving",volume="v1"} '
     assert f"{serving}0.0" in text(counts).splitlines()
     for ms in (100, 700, 200_000):
-        counts.add(takeover(fence=ms))
+        counts.add(replace(takeover(fence=ms), after_fault=True))
     lines = text(counts).splitlines()
     assert f"{serving}3.0" in lines
     found = [line.rpartition(" ")[2] for line in lines if "step_seconds_bucket" in line]
@@ -91,8 +91,8 @@ def test_takeovers_are_counted_from_zero_and_their_steps_only_add_up() -> None:
 
 
 def test_the_cause_of_a_takeover() -> None:
-    assert cause_of(takeover()) == "failure"
-    assert cause_of(takeover("n1 makes no progress (mounting)")) == "failure"
+    assert cause_of(takeover(detect=400)) == "failure"
+    assert cause_of(replace(takeover("n1 makes no progress (mounting)"), after_fault=True)) == "failure"
     assert cause_of(takeover("planned move", leave=3)) == "move"
     assert cause_of(takeover("started by an administrator")) == "start"
     assert cause_of(replace(takeover("nobody serves it"), from_="")) == "start"

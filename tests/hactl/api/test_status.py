@@ -118,7 +118,7 @@ def test_a_handover_counts_as_a_failure_in_the_metrics() -> None:
     seen = facts(**SERVED | {"n1": node(volume("waiting", hand_over=True, why="no carrier", order=FIRST_ORDER))})
     released = placement.decide(PlacementPlan(), seen).table["v1"]
     assert (released.node, released.cause) == ("", "n1 cannot serve it: no carrier")
-    assert cause_of(takeover(released.cause, leave=1)) == "failure"
+    assert cause_of(replace(takeover(released.cause, leave=1), after_fault=True)) == "failure"
 
 
 def test_a_lost_path_is_a_problem_of_a_volume_that_is_served() -> None:
