@@ -82,18 +82,27 @@ class MemberStatus(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NfsStatus(Payload):
-    """`messages.ClientCounts` explains the fields."""
+    """The NFS clients of a served volume. After a takeover `known` could reclaim what they had open and locked, and
+    `back` of them are there; at other times all of them are."""
 
-    known: int
-    back: int
-    awaited: tuple[str, ...]
-    states: int
-    states_before: int
-    grace_left_s: int
+    known: int = 0
+    back: int = 0
+    awaited: tuple[str, ...] = ()
+    """The first of those that are not back."""
+    states: int = 0
+    """Opens and locks."""
+    states_before: int = 0
+    """What those who could reclaim had, as far as the previous server recorded it."""
+    grace_left_s: int = 0
+    """How long nobody may open files yet, unless those that are awaited come back sooner. 0 = everybody may."""
     delaying: tuple[str, ...] = ()
+    """Describes the first of the idle clients for which the next grace period would wait."""
     lock_grace_left_s: int = 0
+    """How long nobody may take new locks yet, because NFSv3 clients may reclaim theirs."""
     unnotified: tuple[str, ...] = ()
+    """The first of the NFSv3 hosts that have not acknowledged that they must reclaim."""
     cloned: tuple[str, ...] = ()
+    """The first of the client identities that several hosts use, each with their addresses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,11 +137,11 @@ class UnreadableBlock(Payload):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComparisonStatus(Payload):
-    every_days: int
-    percent: int | None
-    equalizing: bool
-    ended_unix_s: int | None
-    differing_bytes: int | None
+    every_days: int = 0
+    percent: int | None = None
+    equalizing: bool = False
+    ended_unix_s: int | None = None
+    differing_bytes: int | None = None
     suspect: str | None = None
     reason: str | None = None
     affected: tuple[str, ...] = ()

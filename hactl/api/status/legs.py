@@ -10,7 +10,7 @@ from hactl.api.status.disks import local_devices
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import MirrorReport
 from hactl.protocol.codec import convert
-from hactl.protocol.status import ComparisonStatus, LegAction, MirrorDisk, SickLeg, UnreadableBlock, VolumeStatus
+from hactl.protocol.status import LegAction, MirrorDisk, SickLeg, UnreadableBlock, VolumeStatus
 
 
 def name_legs(text: str, volume: VolumeStatus, facts: ClusterFacts) -> str:
@@ -46,5 +46,5 @@ def with_legs(volume: VolumeStatus, legs: MirrorReport, facts: ClusterFacts) -> 
         leg_deadline_s=legs.leg_deadline_s,
         sick_legs=tuple(replace(leg, reason=name_legs(leg.reason, volume, facts)) for leg in sick),
         unreadable=tuple(lost),
-        comparison=convert(ComparisonStatus, legs.comparison),
+        comparison=legs.comparison,
     )

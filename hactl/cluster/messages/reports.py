@@ -10,7 +10,7 @@ from hactl.config.directives import Directive
 from hactl.problems import Problem
 from hactl.protocol.changes import LunLayout
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.status import LEGS_DIFFER
+from hactl.protocol.status import LEGS_DIFFER, ComparisonStatus, NfsStatus, SpaceStatus
 from nodewatch.decode import FromAnyRelease
 
 REPEAT_S = 1.0
@@ -33,28 +33,9 @@ HANDED_OVER = "cannot serve it"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClientCounts(FromAnyRelease):
-    """The NFS clients of a served volume. After a takeover `known` could reclaim what they had open and locked, and
-    `back` of them are there; at other times all of them are."""
+class ClientCounts(NfsStatus, FromAnyRelease):
+    """Adds what the status shows only as problems."""
 
-    known: int = 0
-    back: int = 0
-    awaited: tuple[str, ...] = ()
-    """The first of those that are not back."""
-    states: int = 0
-    """Opens and locks."""
-    states_before: int = 0
-    """What those who could reclaim had, as far as the previous server recorded it."""
-    grace_left_s: int = 0
-    """How long nobody may open files yet, unless those that are awaited come back sooner. 0 = everybody may."""
-    delaying: tuple[str, ...] = ()
-    """Describes the first of the idle clients for which the next grace period would wait."""
-    lock_grace_left_s: int = 0
-    """How long nobody may take new locks yet, because NFSv3 clients may reclaim theirs."""
-    unnotified: tuple[str, ...] = ()
-    """The first of the NFSv3 hosts that have not acknowledged that they must reclaim."""
-    cloned: tuple[str, ...] = ()
-    """The first of the client identities that several hosts use, each with their addresses."""
     none_returned: tuple[str, ...] = ()
     """The first of the awaited clients, if none has returned in time (`Absence` in `volume/steps/reclaim.py`)."""
     record_unreadable: bool = False
@@ -86,15 +67,8 @@ class LegTrouble(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ComparisonReport(FromAnyRelease):
-    every_days: int = 0
-    percent: int | None = None
-    equalizing: bool = False
-    ended_unix_s: int | None = None
-    differing_bytes: int | None = None
-    suspect: str | None = None
-    reason: str | None = None
-    affected: tuple[str, ...] = ()
+class ComparisonReport(ComparisonStatus, FromAnyRelease):
+    """The comparisons of a mirror's legs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,13 +177,8 @@ class PoolReport(PoolUsage, FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SpaceReport(FromAnyRelease):
+class SpaceReport(SpaceStatus, FromAnyRelease):
     """What fills a volume."""
-
-    size_bytes: int
-    files_bytes: int
-    snapshots_bytes: int
-    free_bytes: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -238,7 +207,7 @@ class VolumeReport(PlacementReport):
     """It is None unless a number of days has been set."""
     adaptive_protection: bool = False
     label_format: int = 0
-    """The format that a node must know to serve the volume. Releases before 0.5.0 do not report it."""
+    """The format that a node must know to serve the volume."""
     pool: PoolReport | None = None
     space: SpaceReport | None = None
     backups: dict[str, int] | None = None
