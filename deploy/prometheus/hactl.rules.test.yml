@@ -20,7 +20,6 @@ tests:
       - {series: 'hactl_volume_size_bytes{volume="v1", instance="n1"}', values: "1000x60"}
       - {series: 'hactl_volume_free_bytes{volume="v1", instance="n1"}', values: "500x60"}
       - {series: 'hactl_volume_files_free{volume="v1", instance="n1"}', values: "5000x60"}
-      - {series: 'hactl_volume_file_system_errors{volume="v1", instance="n1"}', values: "0x60"}
       - {series: 'hactl_takeovers_total{volume="v1", cause="failure", result="serving", instance="n1"}', values: "3x60"}
       - {series: 'hactl_takeovers_total{volume="v1", cause="move", result="serving", instance="n1"}', values: "0x30 1x30"}
     alert_rule_test:
@@ -303,7 +302,7 @@ tests:
       - {series: 'hactl_volume_size_bytes{volume="v2", instance="n1"}', values: "1000x70"}
       - {series: 'hactl_volume_free_bytes{volume="v2", instance="n1"}', values: "900x70"}
       - {series: 'hactl_volume_files_free{volume="v2", instance="n1"}', values: "0x70"}
-      - {series: 'hactl_volume_file_system_errors{volume="v2", instance="n1"}', values: "3x70"}
+      - {series: 'hactl_problem_since_seconds{code="file-system-errors", volume="v2", instance="n1"}', values: "3x70"}
     alert_rule_test:
       - eval_time: 5m
         alertname: HactlVolumeFull
@@ -351,8 +350,8 @@ tests:
   - name: snapshots that are made, and some that are not any more
     interval: 5s
     input_series:
-      - {series: 'hactl_volume_snapshot_age_seconds{volume="v1", instance="n1"}', values: "172796+5x4"}
-      - {series: 'hactl_volume_snapshot_age_seconds{volume="v2", instance="n1"}', values: "86396+5x4"}
+      - {series: 'hactl_problem_since_seconds{code="snapshot-old", volume="v1", instance="n1"}', values: "_ 5x3"}
+      - {series: 'hactl_problem_since_seconds{code="backup-old", volume="v2", instance="n1"}', values: "5x4"}
     alert_rule_test:
       - {eval_time: 0s, alertname: HactlSnapshotOld}
       - eval_time: 5s
@@ -415,7 +414,7 @@ tests:
   - name: maintenance mode is on for a while
     interval: 5s
     input_series:
-      - {series: 'hactl_maintenance{instance="n1"}', values: "1x24 0x24"}
+      - {series: 'hactl_problem_since_seconds{code="maintenance", instance="n1"}', values: "5x24 stale"}
     alert_rule_test:
       - eval_time: 90s
         alertname: HactlMaintenance

@@ -56,7 +56,8 @@ groups:
           summary: "Volume {{ $labels.volume }} has no backup node that is ready"
           action: "Run `hactl node list` to see why each node is not ready."
       - alert: HactlMaintenance
-        expr: max by (cluster) (hactl_maintenance) > 0
+        # `make reference` generates this condition.
+        expr: max by (cluster) (hactl_problem_since_seconds{code="maintenance"})
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -122,16 +123,16 @@ groups:
           summary: "Node {{ $labels.node }} cannot vote{{ if eq $value 0.0 }}: one more failure stops all volumes{{ else if lt $value 0.0 }}: no volume can fail over{{ end }}"
           action: "Repair the file system of /var/lib/hactl on that node, and restart no other node until then. `hactl status` shows how many failures the cluster still survives."
       - alert: HactlVolumeFull
-        expr: >
-          min by (cluster, volume) (hactl_volume_free_bytes / hactl_volume_size_bytes) < 0.05
-          or min by (cluster, volume) (hactl_volume_files_free) < 1000
+        # `make reference` generates this condition.
+        expr: min by (cluster, volume) (hactl_volume_free_bytes / hactl_volume_size_bytes) < 0.05 or min by (cluster, volume) (hactl_volume_files_free) < 1000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Volume {{ $labels.volume }} is almost full"
           action: "Delete files from a client, or enlarge its disks and run `hactl volume grow {{ $labels.volume }}`."
       - alert: HactlFileSystemErrors
-        expr: max by (cluster, volume) (hactl_volume_file_system_errors) > 0
+        # `make reference` generates this condition.
+        expr: max by (cluster, volume) (hactl_problem_since_seconds{code="file-system-errors"})
         labels: {severity: warning}
         annotations:
           summary: "The file system of volume {{ $labels.volume }} has recorded errors"
@@ -143,19 +144,22 @@ groups:
           summary: "The scheduled exercise ({{ $labels.kind }}) of volume {{ $labels.volume }} found a fault"
           action: "Run `hactl status` on the reporting node to see which path or node failed. The volume is still served."
       - alert: HactlSnapshotOld
-        expr: max by (cluster, volume) (hactl_volume_snapshot_age_seconds) > 2 * 86400
+        # `make reference` generates this condition.
+        expr: max by (cluster, volume) (hactl_problem_since_seconds{code="snapshot-old"})
         labels: {severity: warning}
         annotations:
           summary: "The newest snapshot of volume {{ $labels.volume }} is older than two days"
           action: "Run `hactl volume show {{ $labels.volume }}` to see the schedule, and why a snapshot has failed."
       - alert: HactlSnapshotsEvicted
+        # `make reference` generates this condition.
         expr: time() - max by (cluster, volume) (hactl_volume_snapshot_evicted_seconds) < 86400
         labels: {severity: warning}
         annotations:
           summary: "Snapshots of volume {{ $labels.volume }} were removed for lack of space"
           action: "Find out which client changes so much data. Then grow the volume, or keep fewer snapshots."
       - alert: HactlBackupOld
-        expr: time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds) > 2 * 86400
+        # `make reference` generates this condition.
+        expr: time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds) > 172800
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.kind }} backup of volume {{ $labels.volume }} has not succeeded for two days"

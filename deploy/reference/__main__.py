@@ -5,11 +5,12 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from deploy.reference import alerts, commands, configuration, exit_codes, json_fields, metrics, problems
+from deploy.reference import alert_rules, alerts, commands, configuration, exit_codes, json_fields, metrics, problems
 from deploy.reference.text import TOP
 
 FILES = {
     "deploy/man/hactl.toml.5": configuration.man_page,
+    alert_rules.PATH: alert_rules.rules,
     "docs/examples/hactl.toml": configuration.example,
     "docs/reference/alerts.md": alerts.page,
     "docs/reference/cli.md": commands.page,

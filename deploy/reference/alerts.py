@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-from deploy.reference.text import TOP, code, document, sentence, wrap
+from deploy.reference import alert_rules
+from deploy.reference.text import code, document, sentence, wrap
 
 INTRODUCTION = """The package installs these alert rules as `/usr/share/doc/hactl/prometheus/hactl.rules.yml`.
 [Monitoring](../manual/monitoring.md) explains how to use them, and [Metrics](metrics.md) describes the metrics in their
@@ -12,7 +13,7 @@ conditions. Each alert has a runbook. Words in capitals stand for the labels of 
 
 
 def page() -> str:
-    rules = (TOP / "deploy/prometheus/hactl.rules.yml").read_text()
+    rules = alert_rules.rules()
     blocks = [wrap(INTRODUCTION)]
     for rule in sorted(re.split(r"- alert: ", rules)[1:]):
         name, delay = rule.split()[0], _value(rule, "for")
