@@ -25,6 +25,7 @@ from typing import Any, NoReturn
 from fencing.errors import FencingError, LabelError, LabelProblem
 from fencing.mirror import annex as annexes
 from fencing.model import EPOCH_MAX, Identity
+from fencing.settings import ServingSettings
 
 BLOCK_BYTES = 4096
 LABEL_BYTES_MAX = 16384
@@ -86,7 +87,6 @@ ADAPTIVE, _ADAPTIVE_FORMAT = -2, 13
 """The `protect_days` of a volume whose snapshots adapt to its space, and the format that it needs."""
 RESTORED = 2**64 - 1
 """The `round` of a LUN that is known to have older data than the others."""
-THREADS = 8
 MIRROR = "mirror"
 """The stack whose owner needs a majority of its LUNs, not all of them."""
 ADOPTED = "adopted"
@@ -111,37 +111,18 @@ class MemberState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeSettings:
-    """What an administrator chooses. `wanted` is "started" or "stopped", empty `nodes` means all. `address` is CIDR;
-    while clients change from one to another, both of them with a comma in between.
+class VolumeSettings(ServingSettings):
+    """What an administrator chooses.
 
-    `stack` is what joins several LUNs (`fs/stack.py`), "" for one. `risk` lists the promises that the storage was known
-    to break when somebody accepted that. `weight` is the volume's share of a node's load, for its placement alone.
-    `threads` is the minimum size of its nfsd thread pool. Empty `nfs_versions` means 4.1 and 4.2.
-    `interfaces` may carry the floating IP, each written as NAME or NODE=NAME; empty means any. With `keep_dormancy`,
-    idle clients become dormant despite the export option `insecure`. A `thin` volume has the snapshot layer
+    `stack` is what joins several LUNs (`fs/stack.py`), "" for one. A `thin` volume has the snapshot layer
     (`fs/mount/thin/`), or gets it from its next primary. Its snapshots are not removed for lack of space until they are
     `protect_days` old. `handle_generation` changes whenever the file handles that clients have must become stale.
     """
 
     cluster_name: str
     volume: str
-    wanted: str = "stopped"
     fstype: str
-    address: str = ""
-    clients: tuple[str, ...] = ()
-    nodes: tuple[str, ...] = ()
-    lease_s: int
-    grace_s: int
     stack: str = ""
-    risk: str = ""
-    weight: int = 1
-    threads: int = THREADS
-    exports: tuple[str, ...] = ()
-    nfs_versions: tuple[str, ...] = ()
-    mount_options: tuple[str, ...] = ()
-    interfaces: tuple[str, ...] = ()
-    keep_dormancy: bool = False
     thin: bool = False
     snapshot_schedule: str = ""
     protect_days: int = UNPROTECTED

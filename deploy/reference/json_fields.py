@@ -14,6 +14,7 @@ import click
 from deploy.reference.commands import PROGRAMS, walk
 from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
+from fencing.settings import ServingSettings
 from hactl.cli.changes import JSON_HELP, ChangeResult
 from hactl.cli.hosts.doctor import SharedDiskRow
 from hactl.cli.show.problems import StatusSummary
@@ -98,9 +99,10 @@ class Objects:
 
 
 def _own_fields(kind: Any) -> dict[str, Any]:
-    """Returns the type of each field by its JSON name, without inherited fields."""
+    """Returns the type of each field by its JSON name, without those that the section of a base class describes."""
     hints = get_type_hints(kind)
-    names = [field.name for field in fields(kind) if field.name in kind.__annotations__]
+    own = {*kind.__annotations__, *(ServingSettings.__annotations__ if issubclass(kind, ServingSettings) else ())}
+    names = [field.name for field in fields(kind) if field.name in own]
     return {name.removesuffix("_"): hints[name] for name in names} | dict(ADDED_FIELDS.get(kind, {}))
 
 

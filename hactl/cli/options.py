@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from fractions import Fraction
 from pathlib import Path
-from typing import Any
+from typing import Any, TypedDict
 
 import click
 from click.shell_completion import CompletionItem
@@ -190,6 +190,21 @@ snapshot_space_option = click.option(
     metavar="PERCENT",
     help="Percentage of the disks to reserve for snapshots. Requires LVM.",
 )
+
+
+class SettingOptions(TypedDict):
+    """The options that `volume add` and `volume set` pass on as they are."""
+
+    clients: tuple[str, ...]
+    nodes: tuple[str, ...]
+    address: str | None
+    grace_s: int | None
+    weight: int | None
+    threads: int | None
+    nfs_versions: tuple[str, ...] | None
+    mount_options: tuple[str, ...] | None
+    interfaces: tuple[str, ...] | None
+    keep_dormancy: bool | None
 
 
 def load_options(command: Callable[..., None]) -> Callable[..., None]:

@@ -11,30 +11,18 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, field, fields
 
 from fencing.label import ADAPTIVE
+from fencing.settings import PLACEMENT, SettingChanges
 from nodewatch.decode import FromAnyRelease
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ChangeSettings:
+class ChangeSettings(SettingChanges):
     """Writes settings to the label; None keeps a setting. The history lists them in the order of these fields."""
 
     volume: str
     force: bool = False
     """Gives up a floating IP although clients use it."""
-    lease_s: int | None = None
-    grace_s: int | None = None
-    weight: int | None = None
-    threads: int | None = None
-    clients: tuple[str, ...] | None = None
-    nodes: tuple[str, ...] | None = None
-    address: str | None = None
-    wanted: str | None = None
     name: str | None = None
-    exports: tuple[str, ...] | None = None
-    nfs_versions: tuple[str, ...] | None = None
-    mount_options: tuple[str, ...] | None = None
-    interfaces: tuple[str, ...] | None = None
-    keep_dormancy: bool | None = None
     snapshot_schedule: str | None = None
     protect_days: int | None = None
     adaptive_protection: bool | None = None
@@ -45,16 +33,15 @@ class ChangeSettings:
 
     def settings(self) -> dict[str, object]:
         """Returns the settings that change, under their names in the label."""
-        names = ("clients", "nodes", "lease_s", "grace_s", "weight", "threads", "address", "wanted")
-        added = ("exports", "nfs_versions", "mount_options", "interfaces", "keep_dormancy", "snapshot_schedule")
-        named = {name: getattr(self, name) for name in (*names, *added, "protect_days")} | {"volume": self.name}
+        names = (*(each.name for each in fields(SettingChanges)), "snapshot_schedule", "protect_days")
+        named = {name: getattr(self, name) for name in names} | {"volume": self.name}
         named |= {"protect_days": ADAPTIVE} if self.adaptive_protection else {}
         return {name: value for name, value in named.items() if value is not None}
 
     @property
     def needs_move(self) -> bool:
         """New `interfaces` must not need one, because the old ones may be the reason why no other node is ready."""
-        at_once = {"nodes", "weight", "wanted", "interfaces", "snapshot_schedule", "protect_days"}
+        at_once = {*PLACEMENT, "interfaces", "snapshot_schedule", "protect_days"}
         return bool(self.settings().keys() - at_once)
 
 
@@ -217,18 +204,10 @@ def to_json(change: ChangeRequest) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeChange(FromAnyRelease):
+class VolumeChange(SettingChanges, FromAnyRelease):
     """Any `ChangeRequest`, as it is sent to the node that serves the volume."""
 
     volume: str
-    clients: tuple[str, ...] | None = None
-    nodes: tuple[str, ...] | None = None
-    lease_s: int | None = None
-    grace_s: int | None = None
-    weight: int | None = None
-    threads: int | None = None
-    address: str | None = None
-    wanted: str | None = None
     name: str | None = None
     grow: bool = False
     snapshot_percent: int | None = None
@@ -240,11 +219,6 @@ class VolumeChange(FromAnyRelease):
     copy_mb_s: int = 0
     cancel: bool = False
     compare: str = ""
-    exports: tuple[str, ...] | None = None
-    nfs_versions: tuple[str, ...] | None = None
-    mount_options: tuple[str, ...] | None = None
-    interfaces: tuple[str, ...] | None = None
-    keep_dormancy: bool | None = None
     snapshot_schedule: str | None = None
     protect_days: int | None = None
     adaptive_protection: bool | None = None

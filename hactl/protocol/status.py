@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 
+from fencing.settings import ServingSettings
 from hactl.problems import Problem
 from hactl.protocol.codec import DaemonRequest, Payload
 
@@ -180,7 +181,7 @@ class MirrorDisk(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeStatus(Payload):
+class VolumeStatus(ServingSettings, Payload):
     name: str
     state: str
     server: str | None
@@ -192,21 +193,7 @@ class VolumeStatus(Payload):
     key: str | None
     next: str | None
     ready: tuple[str, ...] = ()
-    wanted: str
     uuid: str = ""
-    address: str
-    clients: tuple[str, ...] = ()
-    nodes: tuple[str, ...] = ()
-    risk: str
-    lease_s: int = 0
-    grace_s: int = 0
-    weight: int = 1
-    threads: int = 8
-    exports: tuple[str, ...] = ()
-    nfs_versions: tuple[str, ...] = ("4.1", "4.2")
-    mount_options: tuple[str, ...] = ()
-    interfaces: tuple[str, ...] = ()
-    keep_dormancy: bool = False
     grace_s_max: int = 0
     owner: str | None
     snapshot_age_s: int | None = None

@@ -12,6 +12,7 @@ from itertools import chain
 from typing import Any, TypeVar
 
 from fencing.label import PAYLOAD_BYTES_MAX, Label, VolumeSettings, to_json
+from fencing.settings import ServingSettings
 from fs.address.links.parents import ambiguity, best_parents, names_on
 from fs.model import DEFAULT_VERSIONS, NFS_VERSIONS, Interface, interfaces
 from fs.mount.durability import mount_options
@@ -22,7 +23,6 @@ from fs.rules.syntax import table_of
 from fs.rules.table import ExportTable
 from hactl.errors import HaError, RefusalCode, RequestRefused
 from hactl.protocol.changes import ChangeSettings
-from hactl.protocol.status import VolumeStatus
 from hactl.protocol.volumes import NodeNetworks
 
 S = TypeVar("S", bound=VolumeSettings)
@@ -69,7 +69,7 @@ def checked_settings(
     return replace(given, clients=networks or None, nodes=given.nodes or None, address=address, nfs_versions=versions)
 
 
-def differences(change: ChangeSettings, present: VolumeSettings | VolumeStatus) -> ChangeSettings:
+def differences(change: ChangeSettings, present: ServingSettings) -> ChangeSettings:
     """Returns the change without the settings that the volume already has."""
     given: dict[str, Any] = change.settings()
     same: dict[str, Any] = {name: None for name, value in given.items() if getattr(present, name, None) == value}

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import partial
 
 from fencing.devices._disk import open_lun
 from fencing.label import ADOPTED, MIRROR, Label
 from fencing.port import Lun
+from fencing.settings import PLACEMENT, ServingSettings
 from fs._service import VolumeService
 from fs.address.links.parents import names_on
 from hactl.background import JobOwner
@@ -145,10 +146,9 @@ def _make_storage(
 
 def _service_settings(label: Label) -> tuple[object, ...]:
     """Returns the fields of the label that need a new service when they change."""
-    nfs = label.clients, label.exports, label.nfs_versions, label.lease_s, label.grace_s, label.threads
-    storage = label.mount_options, label.joining, label.leaving, label.thin, label.snapshot_orders, label.protect_days
-    identity = label.address, label.scope, label.handle_generation
-    return *nfs, *storage, *identity, label.interfaces, label.keep_dormancy, label.old_lease_s
+    chosen = (getattr(label, each.name) for each in fields(ServingSettings) if each.name not in PLACEMENT)
+    storage = label.joining, label.leaving, label.thin, label.snapshot_orders, label.protect_days
+    return *chosen, *storage, label.scope, label.handle_generation, label.old_lease_s
 
 
 def _open(devices: Mapping[str, str], unlabelled: Collection[str] = ()) -> tuple[Lun, ...]:

@@ -22,6 +22,7 @@ from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.options import (
     DISK,
+    SettingOptions,
     clients_option,
     config_option,
     load_options,
@@ -33,7 +34,7 @@ from hactl.cli.options import (
     whole_seconds,
 )
 from hactl.cli.volume.change import whereabouts
-from hactl.cli.volume.create import SettingOptions, checked_in_cluster, refuse_known
+from hactl.cli.volume.create import checked_in_cluster, refuse_known
 from hactl.cli.volume.plan import plan_option
 from hactl.cli.volume.survey import carry_over, completed, file_of, require_consent
 from hactl.config.settings import load

@@ -16,6 +16,7 @@ from hactl.cli.client import Exit, fail, named, progress, wait_until
 from hactl.cli.options import (
     NODE,
     VOLUME,
+    SettingOptions,
     clients_option,
     config_option,
     json_option,
@@ -28,7 +29,7 @@ from hactl.cli.options import (
     whole_seconds,
     xfs_risk_option,
 )
-from hactl.cli.volume.create import SettingOptions, checked_address, servers_of
+from hactl.cli.volume.create import checked_address, servers_of
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
 from hactl.cli.volume.show import describe
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state

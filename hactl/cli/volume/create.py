@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import TypedDict, Unpack
+from typing import Unpack
 
 import click
 
@@ -20,6 +20,7 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.disks.relay import RelayableCommand, run_on
 from hactl.cli.options import (
+    SettingOptions,
     clients_option,
     config_option,
     load_options,
@@ -51,21 +52,6 @@ from hactl.volume.offline.disks import label_on, visible_disks
 SNAPSHOT_COST = (
     "They take 2 % of the space, and make synchronous writes slower, especially the first overwrite of a block."
 )
-
-
-class SettingOptions(TypedDict):
-    """The options that `volume add` and `volume set` pass on as they are."""
-
-    clients: tuple[str, ...]
-    nodes: tuple[str, ...]
-    address: str | None
-    grace_s: int | None
-    weight: int | None
-    threads: int | None
-    nfs_versions: tuple[str, ...] | None
-    mount_options: tuple[str, ...] | None
-    interfaces: tuple[str, ...] | None
-    keep_dormancy: bool | None
 
 
 @click.command("add", cls=RelayableCommand)

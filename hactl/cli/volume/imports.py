@@ -18,6 +18,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import (
     DISK,
+    SettingOptions,
     clients_option,
     config_option,
     confirm,
@@ -30,7 +31,7 @@ from hactl.cli.options import (
     yes_option,
 )
 from hactl.cli.volume.adopt import wait_until_served
-from hactl.cli.volume.create import SettingOptions, checked_in_cluster, local_mirror, refuse_known
+from hactl.cli.volume.create import checked_in_cluster, local_mirror, refuse_known
 from hactl.cli.volume.handles import STALE
 from hactl.cli.volume.plan import plan_option
 from hactl.config.settings import Config, load

@@ -33,7 +33,8 @@ def describe(volume: VolumeStatus) -> str:
         "phases": ["; ".join(_on_nodes(volume.phases))],
         "problems": [*volume.problems],
     }
-    fields = {key: in_words.get(key, [render.plain(value)]) for key, value in encode(volume).items()}
+    values = dict.fromkeys(("name", "state", "server")) | encode(volume)
+    fields = {key: in_words.get(key, [render.plain(value)]) for key, value in values.items()}
     width = max(map(len, fields))
     return "\n".join(
         f"{'' if number else key:{width}}  {harmless(line, keep='')}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from fencing.settings import ServingSettings
 from fs.mount.mirror.model import CopyProgress
 from fs.mount.snapshots import PoolUsage
 from hactl.config.directives import Directive
@@ -102,28 +103,16 @@ class OrderReport(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LabelReport(FromAnyRelease):
+class LabelReport(ServingSettings, FromAnyRelease):
     """What a volume's label said when the reporting node last read it."""
 
     epoch: int
     owner: str
-    wanted: str
+    wanted: str = field()
+    """It has no default here, because a missing field must not stop a volume."""
     uuid: str = ""
     seq: int = 0
     """Of the label: with the epoch it tells which of two is newer."""
-    nodes: tuple[str, ...] = ()
-    weight: int = 1
-    risk: str = ""
-    address: str = ""
-    clients: tuple[str, ...] = ()
-    exports: tuple[str, ...] = ()
-    nfs_versions: tuple[str, ...] = ()
-    mount_options: tuple[str, ...] = ()
-    interfaces: tuple[str, ...] = ()
-    keep_dormancy: bool = False
-    lease_s: int = 0
-    grace_s: int = 0
-    threads: int = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

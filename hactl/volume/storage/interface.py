@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import ClassVar
 
 from fencing.devices._disk import LABEL_OFFSETS, RECORDS_END, RECORDS_OFFSET
 from fencing.devices._partitions import partition
 from fencing.label import Label, age
+from fencing.settings import ServingSettings
 from fs.kernel.record import Room
 from fs.model import DEFAULT_VERSIONS, VolumeSpec
 from fs.nfs import grace
@@ -23,6 +24,10 @@ from hactl.volume.storage.kinds import LUN_SET, StorageKind, kind_of
 from hactl.volume.storage.sets import LunSet
 
 _log = logging.getLogger(__name__)
+
+_SHARED = {each.name for each in fields(ServingSettings)} & {each.name for each in fields(VolumeSpec)}
+_PASSED_ON = _SHARED - {"lease_s", "grace_s"}
+"""Each field of `VolumeSpec` that has the name of a setting gets its value. The two times are corrected first."""
 
 
 @dataclass(kw_only=True)
@@ -75,18 +80,14 @@ class VolumeStorage:
             line = "volume=%s its label: %s. Served with lease_s = %s, grace_s = %s"
             _log.info(line, label.volume, violation, lease_s, grace_s)
         spec = VolumeSpec(
+            **{name: getattr(label, name) for name in _PASSED_ON},
             name=label.volume,
             device=stack.device,
             fstype=label.fstype,
             address_cidr=label.address,
-            clients=label.clients,
             lease_s=lease_s,
             grace_s=grace_s,
-            threads=label.threads,
-            exports=label.exports,
             versions=label.nfs_versions or DEFAULT_VERSIONS,
-            mount_options=label.mount_options,
-            keep_dormancy=label.keep_dormancy,
             gate_lifetime_s=gate_lifetime_s,
             stack=stack,
             first_name=label.first_name,

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from typing import get_type_hints
 
 import pytest
 
+from fencing.settings import ServingSettings, SettingChanges
 from hactl.protocol.changes import (
     AddLeg,
     CancelChange,
@@ -22,7 +24,7 @@ from hactl.protocol.changes import (
 from nodewatch.decode import structure
 
 ON_THE_SOCKET = [
-    (ChangeSettings(volume="v1", nodes=("n1",), grace_s=9), '"force": false, "grace_s": 9, "nodes": ["n1"]'),
+    (ChangeSettings(volume="v1", nodes=("n1",), grace_s=9), '"grace_s": 9, "nodes": ["n1"], "force": false'),
     (Grow(volume="v1", snapshot_percent=0), '"grow": true, "snapshot_percent": 0'),
     (ChangeLuns(volume="v1", joins=("b",), leaves="a"), '"joins": ["b"], "leaves": "a"'),
     (AddLeg(volume="v1", joins=("b",), witness="w"), '"joins": ["b"], "witness": "w"'),
@@ -37,3 +39,8 @@ ON_THE_SOCKET = [
 def test_a_change_is_written_in_the_flat_format_and_read_back(change: ChangeRequest, text: str) -> None:
     assert to_json(change) == f'{{"volume": "v1", {text}}}'
     assert structure(VolumeChange, json.loads(to_json(change))).request() == change
+
+
+def test_every_setting_but_the_accepted_risk_can_be_changed():
+    settings = {name: kind | None for name, kind in get_type_hints(ServingSettings).items() if name != "risk"}
+    assert get_type_hints(SettingChanges) == settings
