@@ -1,7 +1,6 @@
 """`/usr/lib/hactl/backup restic|offsite VOLUME`: one run on the primary. It exits with 0 only after a complete copy.
 
-The run uses the settings of the cluster. Without any, it uses its environment, which the units read from
-/etc/hactl/backup/VOLUME. hactld sends SIGTERM when the volume begins to leave the node.
+hactld starts its systemd unit, and stops that when the volume begins to leave the node.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 def _destination(programs: BackupPrograms, kind: str, volume: str) -> ResticRepository | VolumeSite | DirectorySite:
     if kind == RESTIC:
-        programs.settings.refuse_clear_password()
+        programs.settings.refuse_clear_password(volume)
         name_this_boot()
         return ResticRepository(programs=programs, volume=volume, markers=BackupMarkers(SRV / volume, kind))
     settings = programs.settings
@@ -49,20 +48,20 @@ def back_up(kind: str, volume: str) -> str:
     served = next((each for each in state.volumes if each.name == volume and each.server == state.me), None)
     if served is None or not os.path.ismount(markers.root):
         raise HaError(f"volume {volume} has left this node")
+    if (stored := call(GetBackupSettings(volume=volume)).get(kind)) is None:
+        raise HaError(f"volume {volume} has no {kind} destination; see `hactl volume backup set-{kind} --help`")
     with suppress(OSError):  # A volume without a free inode must get its backup too.
-        markers.set("", markers.unix_s() or 0)
+        markers.record_success(markers.last_success_unix_s())  # The first run thus makes the job known to the status.
         markers.set(UNFINISHED, time.time())
-    stored = call(GetBackupSettings(volume=volume)).get(kind)
-    settings = BackupSettings.decode(stored) if stored else BackupSettings(variables=dict(os.environ))
-    if stored:
-        os.environ["TZ"] = "UTC"  # restic keeps one backup for each local day, and nodes may differ in their zones.
+    settings = BackupSettings.decode(stored)
+    os.environ["TZ"] = "UTC"  # restic keeps one backup for each local day, and nodes may differ in their zones.
     keep = settings.classic_keep if served.snapshot_schedule is None else None
     source = BackupSource(node=state.me, volume=volume, classic_keep=keep)
     source.remove_own()
     destination = _destination(BackupPrograms.of(settings), kind, volume)
     destination.open()
     try:
-        name, refusal = source.take(markers.unix_s() or 0)
+        name, refusal = source.take(markers.last_success_unix_s())
         with source.mounted(name) as files:
             destination.copy(files, name)
         source.keep(name)
@@ -72,7 +71,7 @@ def back_up(kind: str, volume: str) -> str:
     warning = destination.maintain()
     if call(GetBackupSettings(volume=volume)).get(kind) != stored:
         return "the settings have changed during the run, so it does not count"
-    markers.set("", made_unix_s(name) if refusal else time.time())
+    markers.record_success(made_unix_s(name) if refusal else time.time())
     markers.remove(UNFINISHED)
     return f"the earlier snapshot {name} was copied, because there is no new one: {refusal}" if refusal else warning
 
@@ -85,7 +84,9 @@ def _interrupt(number: int, frame: object) -> NoReturn:
 
 def main(kind: str, volume: str) -> int:
     record, run = RunRecord(volume, kind), BackupRun(ident=uuid.uuid4().hex)
-    with record.lock(), open(RUN / f"backup-{volume}.lock", "a") as turn:
+    if record.process() != os.getpid():  # hactld could not end it, so its mount would keep the volume's disks in use.
+        sys.exit(f"only {record.unit} may run this program; use `hactl volume backup run {volume} {kind}`")
+    with open(RUN / f"backup-{volume}.lock", "a") as turn:
         for number in _SIGNALS:
             signal.signal(number, _interrupt)
         try:

@@ -101,8 +101,7 @@ def set_restic(
 ) -> None:
     """Back up a volume to a restic repository on a schedule.
 
-    The cluster stores the settings with the contents of these files, and replaces any earlier ones. --env-file also
-    accepts the file /etc/hactl/backup/VOLUME.
+    The cluster stores the settings with the contents of these files, and replaces any earlier ones.
 
     Example: hactl volume backup set-restic v1 /mnt/backup/v1 --password-file password
     """
@@ -195,7 +194,7 @@ def backup_show(volume: str, json_wanted: bool) -> None:
 def _describe(volume: str, row: BackupRow) -> str:
     success = render.utc(row.success_unix_s) if row.success_unix_s else "never"
     lines = {
-        row.kind: row.destination or f"as set in /etc/hactl/backup/{volume} on each node",
+        row.kind: row.destination or f"no destination; `hactl volume backup remove {volume} {row.kind}` forgets it",
         "last success": "unknown while the volume is not served" if row.success_unix_s is None else success,
         "next run": "running now" if row.running else row.next_unix_s and render.utc(row.next_unix_s),
         "last run failed": row.error,

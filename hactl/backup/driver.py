@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 
 from hactl.api.directives import store_details
 from hactl.background import Job
@@ -15,7 +15,6 @@ from hactl.backup.requests import (
     FORGET,
     KINDS,
     START,
-    UNITS,
     BackupRun,
     GetBackupSettings,
     ManageBackup,
@@ -36,7 +35,6 @@ START_EVERY_S = 10.0
 RETRY_S, RETRY_MAX_S = 60.0, 3600.0
 FIRST_RUN_S = 2 * 86400
 """A job that has not had its first success after this time is reported, even if a run is in progress."""
-TIMERS = Path("/etc/systemd/system/timers.target.wants")
 
 
 def backup_of(uuid: str, kind: str) -> str:
@@ -102,11 +100,11 @@ class BackupDriver(Feature):
         if request.kind not in KINDS:
             raise RequestRefused("that kind of backup is unknown")
         record, markers = RunRecord(request.volume, request.kind), BackupMarkers(SRV / request.volume, request.kind)
-        run = record.read()
+        run = await _latest_run(record)
         if request.action == START and run.ident == request.after and not run.running:
-            await self._start(request.volume, request.kind)
+            await self.systemctl("start", record.unit)
         elif request.action == FORGET:
-            record.end()
+            await self._end(record)
             await step(volume, lambda _: markers.remove_all())
         return run
 
@@ -114,17 +112,24 @@ class BackupDriver(Feature):
         """Ends the runs of departing volumes, because the mount of a run would keep the volume's disks in use."""
         gone = {name for name, volume in self.node.volumes.seen.items() if _has_departed(volume)}
         for name in gone - self._departed:
-            for kind in KINDS:
-                with suppress(OSError):
-                    RunRecord(name, kind).end()
+            self.node.background.start(self._end_all(name))
         self._departed = gone
+
+    async def _end_all(self, name: str) -> None:
+        with self.node.background.attempt("ending the backups of a volume that leaves"):
+            for kind in KINDS:
+                await self._end(RunRecord(name, kind))
+
+    async def _end(self, record: RunRecord) -> None:
+        if record.read().running:
+            await self.systemctl("stop", record.unit)
 
     async def start_due(self) -> None:
         """Nothing starts during a grace period. A volume whose disks hang delays no other one."""
         for name, volume in self.node.volumes.seen.items():
             for kind in KINDS if volume.runtime.machine.phase is VolumePhase.SERVING else ():
                 directive = self.node.directives[backup_of(volume.label.volume_uuid, kind)]
-                if not (directive.on or kind in volume.backups):
+                if not directive.on:
                     volume.failed_backups.pop(kind, None)
                 elif (name, kind) not in self._looking:
                     self._looking.add((name, kind))
@@ -139,16 +144,14 @@ class BackupDriver(Feature):
 
     async def _start_if_due(self, name: str, volume: LocalVolume, kind: str, directive: Directive) -> None:
         cause, clock = (volume.epoch, directive.serial), self.node.clock
-        attempts, run = self._attempts.get((name, kind)), RunRecord(name, kind).read()
+        attempts, run = self._attempts.get((name, kind)), await _latest_run(record := RunRecord(name, kind))
         if attempts is None or attempts.cause != cause:
             attempts = self._attempts[name, kind] = BackupAttempts(cause, "" if run.running else run.ident)
             volume.failed_backups.pop(kind, None)
-        settings = BackupSettings.decode(directive.details) if directive.on else None
-        now_unix_s = int(clock.unix_ms()) // 1000
-        is_overdue = now_unix_s - settings.since_unix_s > FIRST_RUN_S if settings else not run.running
+        settings, now_unix_s = BackupSettings.decode(directive.details), int(clock.unix_ms()) // 1000
         if run.error and run.ident != attempts.earlier_run:
             volume.failed_backups[kind] = "has failed"
-        elif is_overdue and volume.backups.get(kind) == 0:
+        elif now_unix_s - settings.since_unix_s > FIRST_RUN_S and volume.backups.get(kind) == 0:
             volume.failed_backups.setdefault(kind, "has never succeeded")
         elif not run.running:
             volume.failed_backups.pop(kind, None)
@@ -156,13 +159,18 @@ class BackupDriver(Feature):
             attempts.active_s = clock.monotonic_s()
         elif not await step(volume, lambda _: _is_due(name, kind, settings, now_unix_s)):
             attempts.wait_s = 0.0
-        elif clock.monotonic_s() >= attempts.active_s + attempts.wait_s and not RunRecord(name, kind).read().running:
+        elif clock.monotonic_s() >= attempts.active_s + attempts.wait_s and record.read().ident == run.ident:
             attempts.active_s = clock.monotonic_s()
             attempts.wait_s = min(max(RETRY_S, 2 * attempts.wait_s), RETRY_MAX_S)
-            await self._start(name, kind)
+            await self.systemctl("start", record.unit)
 
-    async def _start(self, name: str, kind: str) -> None:
-        await self.systemctl("start", f"{UNITS[kind]}@{name}.service")
+
+async def _latest_run(record: RunRecord) -> BackupRun:
+    """The record is read again, because the run may have ended in order before systemd answered."""
+    run = record.read()
+    if run.running and not await asyncio.to_thread(record.process) and record.read() == run:
+        return replace(run, running=False, error="the run was killed")
+    return run
 
 
 def _has_departed(volume: LocalVolume) -> bool:
@@ -170,10 +178,6 @@ def _has_departed(volume: LocalVolume) -> bool:
     return not machine.holding or machine.phase in (VolumePhase.LEAVING, VolumePhase.STUCK)
 
 
-def _is_due(name: str, kind: str, settings: BackupSettings | None, now_unix_s: int) -> bool:
-    """Without settings in the cluster, a timer starts the runs, and hactld only repeats those that did not succeed."""
+def _is_due(name: str, kind: str, settings: BackupSettings, now_unix_s: int) -> bool:
     markers = BackupMarkers(SRV / name, kind)
-    is_unfinished = markers.unix_s(UNFINISHED) is not None
-    if settings is None:
-        return is_unfinished and (TIMERS / f"{UNITS[kind]}@{name}.timer").is_symlink()
-    return is_unfinished or settings.is_due(markers.unix_s() or 0, now_unix_s)
+    return markers.unix_s(UNFINISHED) is not None or settings.is_due(markers.last_success_unix_s(), now_unix_s)

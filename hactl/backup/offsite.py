@@ -124,7 +124,7 @@ class VolumeSite(SecondSite):
     """The volume is changed in place, so that its snapshots share the unchanged blocks of large files."""
 
     def copy(self, files: Path, name: str) -> None:
-        self._protect_newest(release=False)  # The run before may have ended before its hold, or was of release 0.4.0.
+        self._protect_newest(release=False)  # The run before may have ended before its hold.
         self._run("cat >.hactl-exports", given=self.exports)
         self._separate_links(files, ".")
         self._rsync(files, ".", *_TREE, "--checksum", "--inplace")

@@ -36,7 +36,7 @@ class BackupPrograms(NamedTuple):
 
     @classmethod
     def of(cls, settings: BackupSettings) -> BackupPrograms:
-        """The settings replace any others that a unit has loaded from a file."""
+        """The settings replace any variables of restic that the caller has set."""
         own = {name: value for name, value in os.environ.items() if name == "RESTIC_CACHE_DIR" or name[:7] != "RESTIC_"}
         options: list[str] = []
         if settings.ssh_key:

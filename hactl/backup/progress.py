@@ -6,24 +6,21 @@ The latest run is recorded in /run.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
-import signal
-import struct
-from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+import subprocess
+from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import BinaryIO
 
 from fs.kernel._atomic_file import write_atomic
-from hactl.backup.requests import BackupRun
+from hactl.backup.requests import UNITS, BackupRun
+from hactl.errors import HaError
 from hactl.protocol.codec import decode
 
 SRV, RUN = Path("/srv"), Path("/run/hactl")
 UNFINISHED = "-unfinished"
 """This marker exists from the beginning of a run until a run succeeds."""
-_FLOCK = struct.Struct("@hhqqi4x")
+_ANSWER_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +33,13 @@ class BackupMarkers:
     def _path(self, suffix: str) -> Path:
         return self.root / f".hactl-{self.kind}{suffix}"
 
-    def unix_s(self, suffix: str = "") -> int | None:
+    def last_success_unix_s(self) -> int:
+        return self.unix_s("") or 0
+
+    def record_success(self, unix_s: float) -> None:
+        self.set("", unix_s)
+
+    def unix_s(self, suffix: str) -> int | None:
         try:
             return max(0, int(self._path(suffix).lstat().st_mtime))
         except FileNotFoundError:
@@ -64,39 +67,34 @@ class BackupMarkers:
 
 @dataclass(frozen=True, slots=True)
 class RunRecord:
-    """A run holds a POSIX lock for its whole life, so the kernel knows its process. Nothing here waits for a disk."""
+    """A run is the main process of a systemd unit, and writes this record when it begins and when it ends."""
 
     volume: str
     kind: str
 
-    def _path(self, suffix: str) -> Path:
-        return RUN / "backups" / f"{self.volume}.{self.kind}.{suffix}"
+    @property
+    def unit(self) -> str:
+        return f"{UNITS[self.kind]}@{self.volume}.service"
 
-    def lock(self) -> BinaryIO:
-        """Waits for an earlier run. The process must not call `read` afterwards, which would release the lock."""
-        self._path("lock").parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        file = self._path("lock").open("ab")
-        fcntl.lockf(file, fcntl.LOCK_EX)
-        return file
+    @property
+    def _path(self) -> Path:
+        return RUN / "backups" / f"{self.volume}.{self.kind}.json"
 
     def write(self, run: BackupRun) -> None:
-        write_atomic(self._path("json"), json.dumps(asdict(run)), stable=False)
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_atomic(self._path, json.dumps(asdict(run)), stable=False)
 
     def read(self) -> BackupRun:
-        running, run = bool(self._process()), BackupRun()
-        with suppress(FileNotFoundError):
-            run = decode(BackupRun, json.loads(self._path("json").read_text()))
-        if run.running and not running and not self._process():
-            run = replace(run, error="the run was killed")
-        return replace(run, running=running or (run.running and not run.error))
+        """It waits for no disk. A run that was killed still appears to be running."""
+        try:
+            return decode(BackupRun, json.loads(self._path.read_text()))
+        except FileNotFoundError:
+            return BackupRun()
 
-    def end(self) -> None:
-        if process := self._process():
-            with suppress(ProcessLookupError):
-                os.kill(process, signal.SIGTERM)
-
-    def _process(self) -> int:
-        with suppress(FileNotFoundError), self._path("lock").open("rb") as file:
-            found = _FLOCK.unpack(fcntl.fcntl(file, fcntl.F_GETLK, _FLOCK.pack(fcntl.F_WRLCK, 0, 0, 0, 0)))
-            return 0 if found[0] == fcntl.F_UNLCK else max(0, int(found[4]))
-        return 0
+    def process(self) -> int:
+        """Asks systemd for the process of the run, and returns 0 if there is none. Raises HaError."""
+        command = ["systemctl", "show", "--value", "--property=MainPID", self.unit]
+        try:
+            return int(subprocess.check_output(command, stdin=subprocess.DEVNULL, timeout=_ANSWER_S))
+        except (OSError, subprocess.SubprocessError) as error:
+            raise HaError(f"systemd did not report the state of {self.unit}: {error}") from error

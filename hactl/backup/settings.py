@@ -52,7 +52,7 @@ class SshHost(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupSettings(FromAnyRelease):
-    """`variables` has the names that the file /etc/hactl/backup/VOLUME has. The properties raise InvalidBackup."""
+    """`variables` has those of restic, FORGET, KEEP and the TARGET_ ones. The properties raise InvalidBackup."""
 
     variables: dict[str, str] = field(repr=False)
     ssh_key: str = field(default="", repr=False)
@@ -101,14 +101,15 @@ class BackupSettings(FromAnyRelease):
             self.refuse_clear_password()
         _ = self.classic_keep, self.sftp_host
 
-    def refuse_clear_password(self) -> None:
+    def refuse_clear_password(self, volume: str = "VOLUME") -> None:
         """The keys of S3 only sign the requests."""
         repository = self.variables.get("RESTIC_REPOSITORY", "")
         urls = [repository] if has_password(repository) or self.variables.get("RESTIC_REST_PASSWORD") else []
         if repository.startswith("swift:"):
             urls = [self.variables.get(name, "") for name in ("OS_AUTH_URL", "OS_STORAGE_URL", "ST_AUTH")]
         if any(map(secrets.is_plain_http, urls)):
-            raise InvalidBackup("http:// would send the server's password unencrypted; use https://")
+            remedy = f"use https:// in the file, and run `hactl volume backup set-restic {volume} --env-file FILE`"
+            raise InvalidBackup(f"http:// would send the server's password unencrypted; {remedy}")
 
     def destination(self, kind: str) -> str:
         """Returns it without a password."""

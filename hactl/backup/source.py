@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from fs.kernel import _libc, mountinfo
 from fs.mount import superblock
@@ -25,6 +26,12 @@ _WAIT_S = 610.0
 _KEEP_ALL = 10_000
 _CLONE_NEWNS, _MS_SLAVE = 0x20000, 1 << 19
 _READ_ONLY = _libc.MS_RDONLY | _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
+
+
+class TakenSnapshot(NamedTuple):
+    name: str
+    refusal: str | None = None
+    """Why no new snapshot was created. `name` is then an earlier one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,33 +55,30 @@ class BackupSource:
     def remove_own(self) -> None:
         """This includes the snapshots of interrupted runs. One that is held or being read stays until a later run."""
         listed = [row.name for row in self._ask("list").snapshots]  # It fails if the volume is leaving this node.
-        markers = {name: OWN + name for name in self._markers.listed(OWN)}
-        with suppress(OSError):  # Release 0.4.0 has a symbolic link instead.
-            markers[os.readlink(SRV / self.volume / ".hactl-backup-snapshot")] = OWN.rstrip("-")
-        for name, marker in markers.items():
+        for name in self._markers.listed(OWN):
             with suppress(RequestRefused):
                 if name in listed:
                     self._ask("remove", name)
-                self._markers.remove(marker)
+                self._markers.remove(OWN + name)
 
     def keep(self, name: str) -> None:
         """Classic snapshots stay after a success. A failed run must not displace them one by one."""
         if self.classic_keep:
             self._markers.remove(OWN + name)
 
-    def take(self, last_unix_s: int) -> tuple[str, str]:
-        """Returns the name of a new snapshot, and "". A pool at its limits may refuse one. The newest snapshot then
-        takes its place if it is later than the last success, and the second value is the refusal."""
+    def take(self, last_unix_s: int) -> TakenSnapshot:
+        """A pool at its limits may refuse a new snapshot. The newest one then takes its place if it is later than the
+        last success."""
         try:
             name = self._ask("create", keep=self.classic_keep or _KEEP_ALL).name
         except RequestRefused as error:
             newest = self._names()[-1:]
             if not newest or not last_unix_s < made_unix_s(newest[0]) <= time.time():
                 raise
-            return newest[0], str(error)
+            return TakenSnapshot(newest[0], str(error))
         with suppress(OSError):  # A volume without a free inode must get its backup too.
             self._markers.set(OWN + name, time.time())
-        return name, ""
+        return TakenSnapshot(name)
 
     @contextmanager
     def mounted(self, name: str) -> Iterator[Path]:

@@ -17,18 +17,16 @@ from tests.lab.test_sick_disks import write_topology
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 NODES = ("n1", "n2", "n3")
 SIZES = [f"luns.{lun}.size_mb = {size}" for lun, size in (("v1", 256), ("lvm1", 160), ("lvm2", 160))]
-RELEASED_RECIPE = """\
-mkdir -p --mode=700 /etc/hactl/backup
-echo 'a long password that you also keep elsewhere' >/etc/hactl/backup/lvm.password
-cat >>/etc/hactl/backup/lvm <<END
+CLASSIC_SETTINGS = """\
+echo 'a long password that you also keep elsewhere' >/root/lvm.password
+cat >/root/lvm.env <<END
 RESTIC_REPOSITORY=/srv/restic
-RESTIC_PASSWORD_FILE=/etc/hactl/backup/lvm.password
+RESTIC_PASSWORD_FILE=/root/lvm.password
 FORGET="--keep-last 14 --keep-monthly 12"
 END
-systemctl enable --now hactl-backup@lvm.timer
-(set -a; . /etc/hactl/backup/lvm; restic init)
+(set -a; . /root/lvm.env; restic init)
 """
-"""These are the steps of release 0.4.0, but each node has a repository of its own."""
+"""Each node has a repository of its own."""
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +74,7 @@ def test_the_recipes_work_from_one_node_and_leave_no_secret_in_the_open(lab):
     node = lab.hosts["n1"]
     if primary(lab) is node:
         move(node, "v1")
-    _, keys, set_up, restore, _, _ = steps("backup.md")
+    _, keys, set_up, restore, _ = steps("backup.md")
     site_keys, accept, copy, *_ = steps("second-site.md")
     follow(lab.hosts["n4"], accept)
     for script in (keys, set_up, site_keys, copy):
@@ -180,18 +178,19 @@ def test_removed_settings_leave_neither_secrets_nor_an_alert(lab):
     assert "nothing was changed" in hactl(node, "volume backup remove v1 restic")
 
 
-def test_the_settings_and_the_repository_of_release_0_4_0_work_with_classic_snapshots(lab):
+def test_an_existing_repository_is_continued_with_classic_snapshots(lab):
     nodes, client = [lab.hosts[name] for name in NODES[:2]], lab.hosts["c1"]
     settings = f"--stack lvm --snapshot-space 30 --address 10.77.1.51/24 {CLIENTS} --node n1 --node n2 --format"
     hactl(nodes[0], f"volume add lvm {disks(lab, 'lvm')} {settings}")
     old = primary(lab, "lvm")
     mount(client, "10.77.1.51", "lvm")
     client.sh(f"cd /mnt/lvm && {FILL} && sync", "lvm", timeout_s=120)
-    in_parallel(lambda node: follow(node, RELEASED_RECIPE), nodes)
-    restic = "set -a; . /etc/hactl/backup/lvm; restic"
+    in_parallel(lambda node: follow(node, CLASSIC_SETTINGS), nodes)
+    restic = "set -a; . /root/lvm.env; restic"
     old.sh("hactl volume snapshot create lvm && hactl volume snapshot mount lvm", timeout_s=90)
     follow(old, f"{restic} backup --host lvm --exclude '/srv/lvm.snapshot/.hactl-*' /srv/lvm.snapshot")
-    follow(old, "touch -d '3 days ago' /srv/lvm/.hactl-restic; systemctl start hactl-backup@lvm")
+    hactl(old, "volume backup set-restic lvm --env-file /root/lvm.env")
+    wait_until(lambda: volumes(old)["lvm"]["backups"].get("restic"), "the first run", 180, 2)
     first, second = json.loads(old.sh(f"{restic} snapshots --json", timeout_s=90))
     assert (second["paths"], second["hostname"], second["parent"]) == (first["paths"], "lvm", first["id"])
     old.sh(f"{restic} restore latest --target /root/back && diff -r /root/back/srv/lvm.snapshot/export /srv/lvm/export")
@@ -203,6 +202,4 @@ def test_the_settings_and_the_repository_of_release_0_4_0_work_with_classic_snap
     move(old, "lvm")
     old.sh(f"test ! -e /proc/{process}")
     wait_until(lambda: volumes(old)["lvm"]["backups"].get("restic", 0) > before, "the run to be repeated", 180, 2)
-    follow(new := primary(lab, "lvm"), steps("backup.md")[-1].replace("v1", "lvm"))
-    new.sh("rm -r /etc/hactl/backup")
-    hactl(new, "volume backup run lvm restic")
+    hactl(old, "volume backup run lvm restic")

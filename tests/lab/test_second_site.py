@@ -64,7 +64,7 @@ def test_a_database_that_was_writing_starts_from_the_backup_and_at_the_second_si
         timeout_s=120,
     )
     wait_for_leader([other])
-    *back_up, restore, _, _ = steps("backup.md")
+    *back_up, restore, _ = steps("backup.md")
     keys, _, _, _, receive, copy, *take_over = steps("second-site.md")
     follow(node, f"{keys}\n! {{ {copy} }}")
     wait_until(lambda: volumes(node)["v1"]["backups"] == {"offsite": 0}, "the failure to be reported")

@@ -146,7 +146,7 @@ function backupsCard(view, volume) {
   return card("Backups", null, listed(listing, "No backup is set up. See `hactl volume backup --help`.",
     (rows) => table(["Kind", "Destination", "Last success", "Next run", "Action"], rows.map((row) => [
       capitalized(BACKUPS[row.kind] ?? row.kind).replace("Restic", "restic"),
-      row.destination ?? `Set in /etc/hactl/backup/${name}`,
+      row.destination ?? "None",
       [
         row.success_unix_s ? date(row.success_unix_s * 1000) : row.success_unix_s === 0 ? "Never" : "Unknown",
         row.error && h("p", {}, marked("warning", "The last run failed: ", row.error)),

@@ -46,7 +46,7 @@ class Primary:
         assert words == ("start", "hactl-backup@v1.service")
         self.started.append(self.now_s - MIDNIGHT_S)
         if self.succeeds:
-            self.markers.set("", self.now_s)
+            self.markers.record_success(self.now_s)
             self.markers.remove(UNFINISHED)
 
     def run(self, seconds: int) -> list[float]:
@@ -67,7 +67,12 @@ def primary(tmp_path, monkeypatch):
     async def step(volume, call):
         return call(None)
 
-    for name, value in (("SRV", tmp_path), ("TIMERS", tmp_path), ("step", step)):
+    async def to_thread(call):
+        return call()
+
+    monkeypatch.setattr(asyncio, "to_thread", to_thread)
+    monkeypatch.setattr(RunRecord, "process", lambda record: 4711)
+    for name, value in (("SRV", tmp_path), ("step", step)):
         monkeypatch.setattr(backups, name, value)
     monkeypatch.setattr(progress, "RUN", tmp_path)
     return Primary(tmp_path)
@@ -88,7 +93,7 @@ def test_a_failing_run_is_repeated_ever_more_rarely_but_at_once_after_a_move(pri
 
 def test_an_interrupted_run_is_repeated_after_the_grace_period_although_none_is_scheduled(primary):
     primary.set()
-    primary.markers.set("", MIDNIGHT_S)
+    primary.markers.record_success(MIDNIGHT_S)
     primary.markers.set(UNFINISHED, MIDNIGHT_S)
     primary.machine.phase = VolumePhase.RECLAIMING
     assert primary.run(30) == []
@@ -96,21 +101,42 @@ def test_an_interrupted_run_is_repeated_after_the_grace_period_although_none_is_
     assert primary.run(600) == [30]
 
 
-def test_a_run_without_settings_in_the_cluster_is_repeated_only_where_its_timer_is_enabled(primary, tmp_path):
+def test_no_run_starts_without_settings(primary):
     primary.volume.backups = {"restic": 0}
     primary.markers.set(UNFINISHED, MIDNIGHT_S)
-    assert primary.run(30) == []
-    (tmp_path / "hactl-backup@v1.timer").symlink_to("/usr/lib/systemd/system/hactl-backup@.timer")
-    assert primary.run(3600) == [30]
+    assert primary.run(3600) == []
 
 
-def test_runs_end_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(primary, monkeypatch):
+def test_a_run_ends_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(primary):
     ended = []
-    monkeypatch.setattr(RunRecord, "end", lambda record: ended.append((primary.machine.phase, record.kind)))
-    for phase in (VolumePhase.SERVING, VolumePhase.SUSPENDED, *[VolumePhase.LEAVING] * 2):
-        primary.machine.phase = phase
-        primary.driver.before_report()
-    assert ended == [(VolumePhase.LEAVING, "restic"), (VolumePhase.LEAVING, "offsite")]
+
+    async def systemctl(*words):
+        ended.append((primary.machine.phase, *words))
+
+    async def scene():
+        for phase in (VolumePhase.SERVING, VolumePhase.SUSPENDED, *[VolumePhase.LEAVING] * 2):
+            primary.machine.phase = phase
+            primary.driver.before_report()
+            await asyncio.sleep(0)
+
+    primary.driver.systemctl = systemctl
+    RunRecord("v1", "offsite").write(BackupRun(ident="1", running=True))
+    asyncio.run(scene())
+    assert ended == [(VolumePhase.LEAVING, "stop", "hactl-offsite@v1.service")]
+
+
+def test_a_killed_run_is_not_shown_as_running_or_complete(primary, monkeypatch):
+    monkeypatch.setattr(RunRecord, "process", lambda record: 0)
+    (record := RunRecord("v1", "restic")).write(BackupRun(ident="1", running=True))
+    assert asyncio.run(backups._latest_run(record)) == BackupRun(ident="1", error="the run was killed")
+    primary.set()
+    assert primary.run(10) == [0]
+
+
+def test_a_run_that_ends_while_systemd_is_asked_was_not_killed(primary, monkeypatch):
+    monkeypatch.setattr(RunRecord, "process", lambda record: record.write(BackupRun(ident="1")) or 0)
+    (record := RunRecord("v1", "restic")).write(BackupRun(ident="1", running=True))
+    assert not asyncio.run(backups._latest_run(record)).error
 
 
 def test_a_failure_is_reported_through_the_retries_until_a_run_succeeds(primary, monkeypatch):

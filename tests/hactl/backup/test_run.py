@@ -2,7 +2,6 @@
 
 import os
 import select
-import signal
 import subprocess
 import sys
 import time
@@ -23,9 +22,10 @@ from hactl.snapshots.requests import SnapshotReply, SnapshotRow
 
 OLD, NEW = "20200101T000000Z", "20200102T000000Z"
 JOB = """
-import pathlib, sys
+import os, pathlib, sys
 from hactl.backup import __main__ as job, progress
 job.RUN = progress.RUN = pathlib.Path(sys.argv[1])
+job.RunRecord.process = lambda record: os.getpid()
 programs = job.BackupPrograms.of(job.BackupSettings(variables={}))
 job.back_up = lambda *_: programs.run(["sh", "-c", "trap '' TERM; sleep 600 & echo $!; wait"])
 sys.exit(job.main("restic", "v1"))
@@ -42,7 +42,7 @@ def test_a_program_gets_the_secrets_of_the_settings_but_cannot_log_them_or_contr
 
 def test_a_run_does_not_send_a_stored_password_in_clear_text():
     settings = BackupSettings(variables={"RESTIC_REPOSITORY": "rest:http://me:s3cret@backup.invalid/v1"})
-    with pytest.raises(HaError, match="use https://"):
+    with pytest.raises(HaError, match=r"use https://.*`hactl volume backup set-restic v1 --env-file FILE`"):
         backup_run._destination(BackupPrograms.of(settings), "restic", "v1")
 
 
@@ -51,26 +51,25 @@ def test_a_missing_program_is_named():
         BackupPrograms.of(BackupSettings(variables={})).run(["no-restic"])
 
 
-def test_hactld_can_end_a_run_with_all_its_processes(tmp_path, monkeypatch):
+def test_a_stopped_run_ends_with_all_its_processes(tmp_path, monkeypatch):
     monkeypatch.setattr(progress, "RUN", tmp_path)
     record = RunRecord("v1", "restic")
     assert record.read() == BackupRun()
     with subprocess.Popen([sys.executable, "-c", JOB, tmp_path], stderr=subprocess.PIPE) as job:
         grandchild = pidfd_open(int(job.stderr.readline()))
         assert record.read().running
-        record.end()
+        job.terminate()
         assert job.wait(30) == 1 and select.select([grandchild], [], [], 30)[0]
     assert not record.read().running and "was stopped" in record.read().error
 
 
-def test_a_killed_run_is_not_shown_as_running_or_complete(tmp_path, monkeypatch):
-    monkeypatch.setattr(progress, "RUN", tmp_path)
-    with subprocess.Popen([sys.executable, "-c", JOB, tmp_path], stderr=subprocess.PIPE) as job:
-        grandchild = int(job.stderr.readline())
-        job.kill()
-        os.kill(grandchild, signal.SIGKILL)
-    run = RunRecord("v1", "restic").read()
-    assert (run.running, run.error) == (False, "the run was killed")
+def test_a_run_outside_of_its_unit_is_refused(tmp_path, monkeypatch):
+    (systemctl := tmp_path / "systemctl").write_text('#!/bin/sh\necho "$@" >"$0.asked"; echo 0\n')
+    systemctl.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(SystemExit, match="use `hactl volume backup run v1 restic`"):
+        backup_run.main("restic", "v1")
+    assert (tmp_path / "systemctl.asked").read_text().endswith("MainPID hactl-backup@v1.service\n")
 
 
 class Primary:
@@ -103,7 +102,7 @@ def snapshots(classic_keep=None):
 
 
 def test_a_later_run_removes_the_snapshot_of_an_interrupted_one_once_it_is_released(primary, tmp_path):
-    assert snapshots().take(0) == (NEW, "")
+    assert snapshots().take(0) == (NEW, None)
     primary.held = {NEW}
     snapshots().remove_own()
     assert primary.names == [OLD, NEW]
@@ -112,16 +111,10 @@ def test_a_later_run_removes_the_snapshot_of_an_interrupted_one_once_it_is_relea
     assert (primary.names, os.listdir(tmp_path / "v1")) == ([OLD], [])
 
 
-def test_the_snapshot_that_a_run_of_release_0_4_0_has_left_is_removed(primary, tmp_path):
-    (tmp_path / "v1/.hactl-backup-snapshot").symlink_to(OLD)
-    snapshots().remove_own()
-    assert (primary.names, os.listdir(tmp_path / "v1")) == ([], [])
-
-
 @pytest.mark.parametrize(("classic_keep", "left"), [(None, [OLD]), (3, [OLD, NEW]), (1, [NEW])])
 def test_only_a_classic_snapshot_stays_after_a_success(primary, classic_keep, left):
     own = snapshots(classic_keep)
-    own.keep(own.take(0)[0])
+    own.keep(own.take(0).name)
     own.remove_own()
     assert primary.names == left
 
@@ -138,7 +131,7 @@ def test_without_a_new_snapshot_the_newest_one_is_copied_once_and_is_not_removed
 def test_the_marker_of_release_0_4_0_is_read_and_keeps_its_form(tmp_path):
     subprocess.run(["touch", "--date=@0", tmp_path / ".hactl-restic"], check=True)
     markers = BackupMarkers(tmp_path, "restic")
-    assert (markers.unix_s(), BackupMarkers(tmp_path, "offsite").unix_s()) == (0, None)
-    markers.set("", now := int(time.time()))
+    assert markers.last_success_unix_s() == 0
+    markers.record_success(now := int(time.time()))
     status = (tmp_path / ".hactl-restic").stat()
     assert (status.st_mtime, status.st_blocks) == (now, 0)
