@@ -63,20 +63,18 @@ async def end_orders(node: Node, *subjects: str) -> None:
 
 async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> None:
     """Raises NoAnswer. Every working hactld must know the directive, and must have stored it if it can. Half of the
-    nodes must have stored it in any case, or all that are reachable. Releases without directives do not count."""
+    nodes must have stored it in any case, or all that are reachable."""
 
     def knows(report: Report) -> bool:
-        return (report.directives or {}).get(issued.subject, NO_DIRECTIVE).serial >= (issued.term, issued.number)
+        return report.directives.get(issued.subject, NO_DIRECTIVE).serial >= (issued.term, issued.number)
 
     for _ in range(round(STORED_S / LOOK_S)):
         facts = node.facts()
-        nodes = {name: member for name, member in facts.nodes.items() if not _is_too_old(member.report)}
-        reachable = {name for name, member in nodes.items() if member.alive}
-        reports = {name: report for name, report in facts.working() if name in nodes}
+        reachable, reports = {name for name, member in facts.nodes.items() if member.alive}, dict(facts.working())
         informed = {name: report for name, report in reports.items() if report is not None and knows(report)}
         stored = {name for name, report in informed.items() if report.directives_stored}
         unable = {name for name, report in informed.items() if report.state_full or report.unfit}
-        if reports.keys() <= stored | unable and len(stored) >= min((len(nodes) + 1) // 2, len(reachable)):
+        if reports.keys() <= stored | unable and len(stored) >= min((len(facts.nodes) + 1) // 2, len(reachable)):
             return
         await asyncio.sleep(LOOK_S)
     late = ", ".join(sorted(reachable - stored))
@@ -93,10 +91,6 @@ async def store_details(node: Node, subject: str, details: str) -> DirectiveIssu
     if node.directives[subject].details != details:
         raise NoAnswer("another node had newer settings, or has changed them meanwhile; repeat the command")
     return issued
-
-
-def _is_too_old(report: Report | None) -> bool:
-    return report is not None and report.directives is None
 
 
 def maintenance_status(node: Node, facts: ClusterFacts) -> MaintenanceStatus | None:

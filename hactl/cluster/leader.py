@@ -59,7 +59,7 @@ class Leader:
                 _log.info("leader: node=%s is back and has released its volumes; it may serve again", name)
             self.restore(name)
         self.fencer.switch_off(plan.power)
-        assign = plan.message(facts, self.fencer.status(facts))
+        assign = plan.message(self.fencer.status(facts))
         sent = self._sent or Assign(term=assign.term)
         begun_again = before is None and facts.base > 0  # no report counts before its sender knows this base
         if repeat or begun_again or (assign.volumes, assign.fenced) != (sent.volumes, sent.fenced):

@@ -47,10 +47,8 @@ def can_wait(before: Report, after: Report) -> bool:
 
 def _without_known_orders(report: Report, before: Report) -> Report:
     """There may be an order for each of many volumes and disks, so an update has only those that changed."""
-    if not report.directives or not before.directives:
-        return report
-    new = {key: order for key, order in report.directives.items() if before.directives.get(key) != order}
-    return replace(report, directives=new)
+    known = before.directives
+    return replace(report, directives={key: each for key, each in report.directives.items() if known.get(key) != each})
 
 
 def _update(before: str, after: str, part: Report | Assign, gone: tuple[str, ...] = ()) -> Update:
@@ -148,7 +146,7 @@ class Updates:
         for name in update.gone:
             volumes.pop(name, None)
         whole = replace(part, volumes=volumes)
-        if isinstance(whole, Report) and isinstance(known, Report) and known.directives:
-            whole = replace(whole, directives=known.directives | (whole.directives or {}))
+        if isinstance(whole, Report) and isinstance(known, Report):
+            whole = replace(whole, directives=known.directives | whole.directives)
         self._theirs[sender, update.of] = update.after, whole
         return whole

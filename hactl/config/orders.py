@@ -20,18 +20,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 
-from hactl.config.directives import (
-    MAINTENANCE,
-    NO_DIRECTIVE,
-    VOLUME_SUBJECT,
-    Directive,
-    drain_of,
-    fence_of,
-    placement_of,
-)
+from hactl.config.directives import MAINTENANCE, NO_DIRECTIVE, Directive, drain_of, fence_of, placement_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,14 +74,3 @@ def orders_in_force(directives: Mapping[str, Directive], numbers: Mapping[str, i
         drained=nodes(drain_of),
         fenced=nodes(fence_of),
     )
-
-
-def from_older_leader(orders: Orders, kept_out: Collection[str]) -> Iterator[tuple[str, Directive]]:
-    """Yields the directives that make the store agree with a leader of release 0.2.0 or earlier.
-
-    Such a leader keeps fences, starts and stops in its memory, so the stored ones become outdated while it leads."""
-    for name in (orders.fenced ^ set(kept_out)) & orders.numbers.keys():
-        yield fence_of(orders.numbers[name]), Directive(on=name in kept_out)
-    for subject, directive in orders.directives.items():
-        if directive.on and subject.startswith(VOLUME_SUBJECT):
-            yield subject, replace(directive, on=False)

@@ -1,6 +1,6 @@
 """Stores the settings, and sends the messages that are due.
 
-One node reports for all that it can reach: the leader, or else the first by name whose release can. Each side of a
+One node reports for all that it can reach: the leader, or else the first by name that can. Each side of a
 partition therefore has its own reporter. If the reporter cannot deliver a message, it asks the other nodes in turn.
 """
 
@@ -115,10 +115,6 @@ class Notifier(Feature):
             raise RequestRefused("there is no leader now. Nothing was changed")
         if request.private:
             (wanted := NotifySettings.decode(request.private)).check()
-            reports = [member.report for member in node.facts().nodes.values()]
-            if wanted.has_secrets and not all(report and report.problems is not None for report in reports):
-                why = "a node has not reported, or runs an older release that would not protect passwords and URLs"
-                raise RequestRefused(f"{why}; see `hactl upgrade --check`. Nothing was changed")
             before, unix_s = self._settings().since_unix_s, int(node.clock.unix_ms()) // 1000
             since = {channel: before.get(channel, unix_s) for channel in wanted.destinations()}
             numbers = self._settings().since_number | dict.fromkeys(since.keys() - before, node.history.state().newest)
@@ -133,7 +129,7 @@ class Notifier(Feature):
             raise RequestRefused("notifications are off; see `hactl notify set --help`")
 
         async def attempt(name: str, channel: str) -> DeliveryRow:
-            error: str | None = "its hactld is unreachable, or runs a release without notifications"
+            error: str | None = "its hactld is unreachable, or cannot send messages now"
             if name in able:
                 notice = trial_notice(node.config.cluster.name, name, int(node.clock.unix_ms()) // 1000)
                 error = (await self._ask(name, channel, notice)).trouble or None

@@ -54,10 +54,6 @@ class NotifySettings(FromAnyRelease):
     def encode(self) -> str:
         return json.dumps(asdict(self))
 
-    @property
-    def has_secrets(self) -> bool:
-        return bool(self.password or self.webhook or self.heartbeat)
-
     def server(self) -> tuple[str, int]:
         found = _SERVER.fullmatch(self.smtp)
         if found is None or self.tls not in PORTS or not 0 < (port := int(found[3] or PORTS[self.tls])) < 65_536:

@@ -21,7 +21,7 @@ NUMBERS = count(1000)
 def assign(host, to, uuid="uuid-v1", volume="v1", number=None):
     node = host.daemon.node
     order = Assignment(order=OrderNumber(term=node.view.term, number=number or next(NUMBERS)), node=to, uuid=uuid)
-    message = Assign(term=node.view.term, volumes={volume: order}, stores_orders=True)
+    message = Assign(term=node.view.term, volumes={volume: order})
     host.daemon.run(lambda: node.on_message(node.view.leader or "", message))
 
 

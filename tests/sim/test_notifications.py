@@ -2,11 +2,9 @@
 
 import asyncio
 import json
-from dataclasses import replace
 
 import pytest
 
-from hactl.errors import RequestRefused
 from hactl.notify import courier
 from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
 from hactl.notify.settings import NotifySettings
@@ -62,14 +60,11 @@ def test_every_node_sends_a_test_and_none_shows_the_password(cluster):
     assert "s3cret" not in cluster.hosts[3].files.present["/var/lib/hactl/directives.json"]
 
 
-def test_a_node_of_an_older_release_gets_no_secret_and_no_test(cluster):
+def test_a_node_that_cannot_look_for_problems_fails_the_test(cluster):
     node = cluster.hosts[3].daemon.node
     node.share_problems(None)
     node.share_problems = lambda problems: None
     cluster.run(2000)
-    with pytest.raises(RequestRefused, match="older release"):
-        cluster.call(cluster.n1, SetNotifications(private=replace(SETTINGS, password="other").encode()))
-    assert cluster.call(cluster.n1, SetNotifications(private=replace(SETTINGS, user="", password="").encode())).changed
     assert [row.node for row in cluster.call(cluster.n1, SendTestMessages()) if row.error] == ["n3"]
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from hactl.background import Job
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.placement.disk_orders import require_storage_orders
+from hactl.cluster.placement.disk_orders import require_reports
 from hactl.cluster.placement.effects import knows_all_orders
 from hactl.config.directives import NO_DIRECTIVE, Directive
 from hactl.config.reboot_order import PATIENCE_MS, REBOOT, TURN_MS, RebootOrder
@@ -33,7 +33,7 @@ def reboot_directive(request: RebootHosts, facts: ClusterFacts) -> Directive:
     """Raises RequestRefused."""
     if not request.nodes:
         return Directive(by=request.by)
-    require_storage_orders(facts)
+    require_reports(facts)
     boots, now_ms = _boots(facts), facts.now_unix_ms
     if absent := [name for name in request.nodes if name not in boots]:
         raise RequestRefused(f"hactld on {', '.join(absent)} does not answer. Nothing was changed")
@@ -88,7 +88,7 @@ class RebootDriver(Feature):
                 node.directives.issue(REBOOT, after.stored(directive.by, left_ms, now_ms), facts.term, facts.base)
                 return
         # The leader may be the first to go, so the others must know the order before.
-        copies = (((report and report.directives) or {}).get(REBOOT, NO_DIRECTIVE) for _, report in facts.working())
+        copies = ((report.directives if report else {}).get(REBOOT, NO_DIRECTIVE) for _, report in facts.working())
         is_known = all(copy.serial == directive.serial for copy in copies)
         is_known &= node.freshness.view_is_current(facts.now_ms)  # After a pause, the turn may have ended unnoticed.
         if is_known and order.is_due(node.config.me, node.host_boot, now_ms) and self._obeyed != directive.serial:

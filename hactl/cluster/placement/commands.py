@@ -7,7 +7,7 @@ from typing import assert_never
 
 from hactl.cluster.levels import Level, Power
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.placement.disk_orders import shared_disk
+from hactl.cluster.placement.disk_orders import require_reports, shared_disk
 from hactl.cluster.placement.plan import PlacementPlan
 from hactl.cluster.placement.ranking import candidates, unfit
 from hactl.config.directives import DISK_SUBJECT, MAINTENANCE, Directive, drain_of, fence_of, placement_of, power_off_of
@@ -37,10 +37,9 @@ class Order:
 
 
 def standing_order(request: DirectiveRequest, facts: ClusterFacts) -> Order:
-    """Raises RequestRefused. A withdrawal is never refused, because an older release does not obey the order anyway."""
-    for name, report in facts.working() if request.on else ():
-        if report is None or report.directives is None:
-            raise RequestRefused(f"{name} has not reported yet, or runs an older release. Nothing was changed")
+    """Raises RequestRefused."""
+    if request.on:
+        require_reports(facts)
     if isinstance(request, ShareDisk):
         subject, directive = DISK_SUBJECT + request.wwid, shared_disk(request, facts)
         before = replace(facts.orders[subject], term=0, number=0, by=directive.by)

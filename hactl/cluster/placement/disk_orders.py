@@ -24,8 +24,8 @@ BEGIN_MS = 180_000
 """A change of LUNs that has not begun within this time is given up."""
 
 
-def require_storage_orders(facts: ClusterFacts) -> None:
-    """Raises RequestRefused if a running node would not carry them out."""
+def require_reports(facts: ClusterFacts) -> None:
+    """Raises RequestRefused if a running node may know orders or disks that this one does not."""
     for name, report in facts.working():
         if report is None:
             raise RequestRefused(f"{name} has not reported yet. Nothing was changed", RefusalCode.BUSY)
@@ -52,7 +52,6 @@ def shared_disk(request: ShareDisk, facts: ClusterFacts) -> Directive:
     if before is not None:
         if not request.relocate:
             return replace(facts.orders[DISK_SUBJECT + request.wwid], term=0, number=0)
-        require_storage_orders(facts)
         host = facts.nodes.get(before.node)
         has_it = (
             host is not None and host.alive and request.wwid not in ((host.report and host.report.lost_disks) or ())
@@ -96,7 +95,7 @@ def orders_to_reconnect(subjects: Collection[str], facts: ClusterFacts) -> Itera
 
 def storage_directives(request: ChangeStorage, facts: ClusterFacts) -> dict[str, Directive]:
     """Returns the directives of the new local disks, and that of the order last. Raises RequestRefused."""
-    require_storage_orders(facts)
+    require_reports(facts)
     name, edit = request.volume, convert(LunEdit, request)
     if name not in facts.volumes() or name in facts.contested:
         raise RequestRefused(f"no node knows a volume {name!r}, or several have that name; see `hactl status`")

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Assign, Assignment, OrderNumber
 from hactl.config.directives import Directive
 
@@ -64,15 +63,8 @@ class PlacementPlan:
     ended: Mapping[str, Directive] = field(default_factory=dict)
     """The directives of orders that have been carried out, by subject."""
 
-    def message(self, facts: ClusterFacts, fenced: dict[str, dict[str, str]]) -> Assign:
-        return Assign(
-            term=self.term,
-            base=self.base,
-            volumes=dict(self.table),
-            kept_out=tuple(sorted(facts.orders.fenced)),
-            fenced=fenced,
-            stores_orders=True,
-        )
+    def message(self, fenced: dict[str, dict[str, str]]) -> Assign:
+        return Assign(term=self.term, base=self.base, volumes=dict(self.table), fenced=fenced)
 
 
 def assign(plan: PlacementPlan, volume: str, node: str, **details: Any) -> PlacementPlan:

@@ -82,8 +82,6 @@ def _replaceable(facts: ClusterFacts) -> Iterator[str]:
         node = facts.nodes[name]
         if not node.serves_unattended or name == facts.me:
             continue
-        if node.last_report is not None and not node.last_report.relieves:
-            continue  # An older node watch gives up without a request.
         ordered = name in facts.orders.drained or any(facts.pending(volume) for volume in volumes & wanted)
         all_can_move = all(takers.get(volume, set()) - {name} for volume in volumes)
         moves = bool(volumes & wanted) and (ordered or (all_can_move and not facts.maintenance))

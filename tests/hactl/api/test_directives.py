@@ -29,7 +29,6 @@ READ_ONLY = reporting(directives=KNOWN, unfit="not writable")
         (STORED, reporting(directives_stored=True), "n3"),
         (STORED, reporting(directives=KNOWN), "n3"),
         (STORED, READ_ONLY, ""),
-        (STORED, reporting(directives=None), ""),
         (STORED, gone(), ""),
         (gone(), gone(), ""),
         (READ_ONLY, READ_ONLY, "n2, n3"),

@@ -66,7 +66,6 @@ def test_the_next_leader_goes_on_keeping_out_a_fenced_node() -> None:
     rig.leader.directives.learn({fence_of(1): Directive(term=2, number=1, on=True)})
     rig.leader.decide(rig.facts())
     assert rig.revoked == ["n1"]
-    assert rig.sent[-1].kept_out == ("n1",)
 
 
 def test_that_a_node_is_restored_is_logged_once_however_often_node_watch_is_asked(caplog) -> None:

@@ -8,8 +8,6 @@ from hactl.cluster import placement
 from hactl.cluster.levels import Level
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.placement.commands import DEADLINE_MS
-from hactl.config.directives import Directive, fence_of, placement_of
-from hactl.config.orders import from_older_leader, orders_in_force
 from hactl.errors import RequestRefused
 from tests.hactl.cluster.examples import SERVED, Leading, facts, gone, node, volume
 
@@ -70,30 +68,15 @@ def test_a_confirmation_is_refused_while_the_node_may_run():
             Leading(facts(**{**IDLE, "n1": n1})).command("confirm-off", node="n1")
 
 
-def test_beside_a_release_without_directives_an_order_is_refused_and_a_withdrawal_is_not():
+def test_beside_a_node_that_has_not_reported_an_order_is_refused_and_a_withdrawal_is_not():
     leader = in_maintenance()
     leader.command("set-drained", node="n2", on="yes")
-    leader.decide(facts(**{**SERVED, "n3": replace(node(), report=replace(node().report, directives=None))}))
+    leader.decide(facts(**{**SERVED, "n3": replace(node(), report=None)}))
     for verb, args in (("maintenance", {}), ("set-drained", {"node": "n2"})):
-        with pytest.raises(RequestRefused, match="older release"):
+        with pytest.raises(RequestRefused, match="n3 has not reported yet"):
             leader.command(verb, on="yes", **args)
         leader.command(verb, on="no", **args)
     assert not any(directive.on for directive in leader.directives.values())
-
-
-def test_the_store_follows_a_leader_that_keeps_orders_in_its_memory():
-    known = {fence_of(1): Directive(on=True), placement_of("u"): Directive(on=True, wanted="stopped")}
-    numbers = {"n1": 1, "n2": 2}
-    after = orders_in_force(known | dict(from_older_leader(orders_in_force(known, numbers, 0), ["n2"])), numbers, 0)
-    assert (after.fenced, after.wanted("u", 0)) == ({"n2"}, None)
-    assert not list(from_older_leader(after, ["n2"]))
-
-
-def test_a_copy_that_release_0_2_0_passed_on_orders_nothing_and_is_replaced():
-    whole = Directive(term=3, number=1, on=True, wanted="stopped")
-    copy = Directive(term=3, number=1, on=True)
-    assert copy < whole < replace(whole, done=True) < Directive(term=3, number=2)
-    assert orders_in_force({placement_of("u"): copy}, {}, 0).wanted("u", 0) is None
 
 
 @pytest.mark.parametrize("fault", ["silent disk", "handover", "no progress", "deaf"])
