@@ -32,10 +32,11 @@ from hactl.cluster.placement.copies import copies_of
 from hactl.cluster.placement.succession import FREE_RELIEFS, Responsiveness
 from hactl.cluster.releases import Releases
 from hactl.cluster.updates import Updates, can_wait
-from hactl.config.directives import Directive, Directives, placement_of, shutdown_of, standby_of
-from hactl.config.orders import Orders, from_older_leader, orders_in_force
+from hactl.config.directive_store import Directives
+from hactl.config.directives import Directive, placement_of, shutdown_of, standby_of
+from hactl.config.orders import Orders, Standby, orders_in_force, removal, removed_volumes
 from hactl.config.settings import Config
-from hactl.config.storage_orders import ordered_luns, removal, removed_volumes
+from hactl.config.storage_orders import ordered_luns
 from hactl.errors import HaError, RequestRefused
 from hactl.feature import Feature
 from hactl.volume.health.expected import ExpectedVolumes, outdated
@@ -166,7 +167,7 @@ class Node:
             case Report():
                 node = self.view.nodes.get(sender)
                 self.replica.heard(sender, message.history)
-                self.directives.learn(message.directives or {})
+                self.directives.learn(message.directives)
                 if node is not None and self.members.add(sender, node.generation, message):
                     self.releases.note(sender, message.version)
                     for feature in self.features:
@@ -191,9 +192,6 @@ class Node:
         known = self._assign
         if assign.term < self.view.term or (known and (assign.term, assign.base) < (known.term, known.base)):
             return
-        if not assign.stores_orders:
-            for subject, directive in list(from_older_leader(self.orders(), assign.kept_out)):
-                self.directives.issue(subject, directive, assign.term)
         self._assign = assign
         self.expected.follow(assign.volumes)
         if assign != known:
@@ -408,7 +406,7 @@ class Node:
     def standby(self) -> bool:
         """This node was drained until hactld restarts."""
         order = self.directives[standby_of(self.config.number)]
-        return order.on and order.boot == self.boot
+        return order.on and Standby.of(order).boot == self.boot
 
     @property
     def fenced(self) -> dict[str, dict[str, str]]:
@@ -453,7 +451,7 @@ class Node:
 
     def stand_by(self, wanted: bool) -> None:
         """The leader moves the volumes of a node on standby away, and assigns none to it."""
-        self.directives.issue(standby_of(self.config.number), Directive(on=wanted, boot=self.boot), self.view.term)
+        self.directives.issue(standby_of(self.config.number), Standby(boot=self.boot).stored(on=wanted), self.view.term)
         _log.info("standby %s", "requested: volumes will be moved away" if wanted else "ended")
 
     def announce_shutdown(self) -> None:

@@ -16,7 +16,7 @@ from fs.nfs.v3.wire import portmap, questions, rpc
 from fs.nfs.v3.wire._mount import MountProtocol
 from fs.nfs.v3.wire._nsm import NsmProtocol
 from hactl.cluster.history.store import History
-from hactl.config.directives import Directives
+from hactl.config.directive_store import Directives
 from hactl.errors import HaError
 from hactl.local_disks._backing import Backing
 from hactl.storage_checks.results import PreflightResults
@@ -111,7 +111,8 @@ def votes(path):
 
 
 def directives(path):
-    assert all(type(found.term) is type(found.host) is int for found in Directives(path, PromptFiles()).known.values())
+    records = [found.record() for found in Directives(path.parent, PromptFiles()).known.values()]
+    assert all(type(record.get("term", 0)) is type(record.get("host", 0)) is int for record in records)
 
 
 def epoch(path):

@@ -1,4 +1,4 @@
-"""Issues directives, and waits until they are stored. `hactl/config/directives.py` explains how they are kept."""
+"""Issues directives, and waits until they are stored. `hactl/config/directive_store.py` explains how."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Report
 from hactl.cluster.placement.commands import standing_order
 from hactl.cluster.placement.disk_orders import storage_directives
-from hactl.config.directives import MAINTENANCE, NO_DIRECTIVE, Directive
+from hactl.config.directives import MAINTENANCE, NO_DIRECTIVE, DirectiveValue
 from hactl.config.reboot_order import REBOOT
 from hactl.config.storage_orders import SettingsOrder, is_move_due, settings_of
 from hactl.errors import NoAnswer
@@ -47,9 +47,10 @@ def issue_order(node: Node, request: ChangeStorage | RebootHosts) -> DirectiveIs
 
 def order_settings(node: Node, uuid: str, epoch: int, *, moves: bool) -> None:
     """The primary issues this itself. If its host fails before the others know it, the failover does the work."""
-    order = SettingsOrder(epoch=epoch, maintenance=node.directives[MAINTENANCE].serial)
+    wanted = "started" if moves else ""
+    order = SettingsOrder(epoch=epoch, maintenance=node.directives[MAINTENANCE].serial, wanted=wanted)
     if moves or not is_move_due(node.directives.known, uuid, epoch):
-        node.directives.issue(settings_of(uuid), order.stored(moves=moves), node.view.term)
+        node.directives.issue(settings_of(uuid), order.stored(), node.view.term)
         node.report_now()
 
 
@@ -81,14 +82,14 @@ async def await_stored(node: Node, issued: DirectiveIssued | PlacementReply) -> 
     raise NoAnswer(f"{late} has not stored the change, so it may not last; repeat the command")
 
 
-async def store_details(node: Node, subject: str, details: str) -> DirectiveIssued:
-    """Stores settings on all nodes and reads them back. Empty details remove them. Raises NoAnswer."""
-    directive = node.directives[subject]
-    if changed := details != directive.details:
-        directive = node.directives.issue(subject, Directive(on=bool(details), details=details), node.view.term)
+async def store_settings(node: Node, subject: str, settings: DirectiveValue | None) -> DirectiveIssued:
+    """Stores settings on all nodes and reads them back. None removes them. Raises NoAnswer."""
+    directive, wanted = node.directives[subject], settings.stored() if settings else NO_DIRECTIVE
+    if changed := wanted.value != directive.value:
+        directive = node.directives.issue(subject, wanted, node.view.term)
     issued = DirectiveIssued(changed=changed, subject=subject, term=directive.term, number=directive.number)
     await await_stored(node, issued)
-    if node.directives[subject].details != details:
+    if node.directives[subject].value != wanted.value:
         raise NoAnswer("another node had newer settings, or has changed them meanwhile; repeat the command")
     return issued
 

@@ -13,7 +13,7 @@ from fencing.model import Key
 from hactl.cluster.levels import CONFIRMED, Level
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import Assignment, VolumeReport
-from hactl.config.storage_orders import removed_volumes
+from hactl.config.orders import removed_volumes
 from hactl.protocol.volumes import StopState
 
 

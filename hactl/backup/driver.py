@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from hactl.api.directives import store_details
+from hactl.api.directives import store_settings
 from hactl.background import Job
 from hactl.backup.progress import SRV, UNFINISHED, BackupMarkers, RunRecord
 from hactl.backup.requests import (
@@ -77,22 +77,22 @@ class BackupDriver(Feature):
     @handler
     async def settings(self, request: GetBackupSettings) -> Mapping[str, str]:
         uuid = self._uuid(request.volume)
-        return {kind: found.details for kind in KINDS if (found := self.node.directives[backup_of(uuid, kind)]).on}
+        return {kind: found.value for kind in KINDS if (found := self.node.directives[backup_of(uuid, kind)]).on}
 
     @handler
     async def store(self, request: SetBackup) -> DirectiveIssued:
-        node, details = self.node, ""
+        node, settings = self.node, None
         if request.kind not in KINDS or not node.view.leader:
             why = "there is no leader now" if request.kind in KINDS else "that kind of backup is unknown"
             raise RequestRefused(f"{why}. Nothing was changed")
         before = node.directives[subject := backup_of(self._uuid(request.volume), request.kind)]
         if request.private:
             (wanted := BackupSettings.decode(request.private)).check(request.kind)
-            old = BackupSettings.decode(before.details) if before.on else None
+            old = BackupSettings.of(before) if before.on else None
             is_same = old is not None and old.destination(request.kind) == wanted.destination(request.kind)
             since_unix_s = old.since_unix_s if old and is_same else int(node.clock.unix_ms()) // 1000
-            details = replace(wanted, since_unix_s=since_unix_s).encode()
-        return await store_details(node, subject, details)
+            settings = replace(wanted, since_unix_s=since_unix_s)
+        return await store_settings(node, subject, settings)
 
     @handler
     async def carry_out(self, request: ManageBackup) -> BackupRun:
@@ -148,7 +148,7 @@ class BackupDriver(Feature):
         if attempts is None or attempts.cause != cause:
             attempts = self._attempts[name, kind] = BackupAttempts(cause, "" if run.running else run.ident)
             volume.failed_backups.pop(kind, None)
-        settings, now_unix_s = BackupSettings.decode(directive.details), int(clock.unix_ms()) // 1000
+        settings, now_unix_s = BackupSettings.of(directive), int(clock.unix_ms()) // 1000
         if run.error and run.ident != attempts.earlier_run:
             volume.failed_backups[kind] = "has failed"
         elif now_unix_s - settings.since_unix_s > FIRST_RUN_S and volume.backups.get(kind) == 0:

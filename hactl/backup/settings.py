@@ -10,14 +10,15 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
 
 from hactl.backup.requests import RESTIC
 from hactl.config import secrets
+from hactl.config.directives import DirectiveValue
 from hactl.errors import CommandFailed, Exit
-from nodewatch.decode import FromAnyRelease, structure
+from nodewatch.decode import structure
 
 DAY_S = 86_400
 KEEP_MAX = 64
@@ -51,10 +52,10 @@ class SshHost(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupSettings(FromAnyRelease):
+class BackupSettings(DirectiveValue):
     """`variables` has those of restic, FORGET, KEEP and the TARGET_ ones. The properties raise InvalidBackup."""
 
-    variables: dict[str, str] = field(repr=False)
+    variables: dict[str, str] = field(default_factory=dict, repr=False)
     ssh_key: str = field(default="", repr=False)
     known_hosts: str = ""
     at_s: int = 0
@@ -69,9 +70,6 @@ class BackupSettings(FromAnyRelease):
             return structure(cls, json.loads(text))
         except (ValueError, RecursionError):
             raise InvalidBackup("the backup settings are malformed; set them again") from None
-
-    def encode(self) -> str:
-        return json.dumps(asdict(self))
 
     def is_due(self, last_unix_s: int, now_unix_s: int) -> bool:
         """Any number of missed runs is made up for by one."""

@@ -14,7 +14,10 @@ from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement import PlacementPlan, commands
 from hactl.cluster.placement.disk_orders import orders_to_reconnect, readdressed_disks
 from hactl.cluster.placement.effects import knows_all_orders
-from hactl.config.directives import Directive, Directives, fence_of, power_off_of
+from hactl.config.directive_store import Directives
+from hactl.config.directives import Directive, fence_of, power_off_of
+from hactl.config.local_disks import SharedDisk
+from hactl.config.orders import VolumeOrder
 from hactl.errors import RequestRefused
 from hactl.protocol.placement import FenceNode, PlacementReply, PlacementRequest, StopVolume, UnfenceNode
 
@@ -48,7 +51,7 @@ class Leader:
         self.directives.learn(plan.ended)
         readdressed = dict(readdressed_disks(facts)) if knows_all_orders(plan, facts) else {}
         for subject, directive in readdressed.items():
-            _log.info("leader: %s has the address %s now", subject, directive.address)
+            _log.info("leader: %s has the address %s now", subject, SharedDisk.of(directive).address)
         for subject, directive in (*readdressed.items(), *orders_to_reconnect(readdressed, facts)):
             self.directives.issue(subject, directive, facts.term, facts.base)
         self._follow_power_orders(plan, facts)
@@ -94,8 +97,8 @@ class Leader:
         _log.info("leader: command %s %s", request.VERB, request.to_args())
         self.decide(facts(), repeat=True)
         return PlacementReply(
-            target=issued.target,
-            unchanged=not order.changed and not issued.wanted,
+            target=VolumeOrder.of(issued).target,
+            unchanged=not order.changed and not VolumeOrder.of(issued).wanted,
             withdrawn=order.changed and isinstance(request, StopVolume),
             subject=order.subject,
             term=issued.term,

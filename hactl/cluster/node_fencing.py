@@ -17,6 +17,7 @@ from hactl.cluster import _fence_agent, levels
 from hactl.cluster.levels import NO_PROOF, Level, Power, Proof
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.config.directives import Directive, power_off_of
+from hactl.config.orders import ConfirmedOff
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
 from nodewatch.ipc.view import NodeView
@@ -181,5 +182,6 @@ def _still_off(word: Directive, node: MemberFacts, term: int) -> bool:
 
     The leader that got the word knows that itself, and withdraws the word when the node returns. A later leader may
     have missed both, so it needs node watch's proof."""
-    unchanged = word.generation == node.generation if word.term == term else 0 < word.life == node.last_life
+    then = ConfirmedOff.of(word)
+    unchanged = then.generation == node.generation if word.term == term else 0 < then.life == node.last_life
     return word.on and unchanged and node.lease_ended and not node.alive

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from hactl.config.directives import DISK_SUBJECT, Directive
+from hactl.config.directives import Directive, DirectiveValue, with_prefix
 
+DISK_SUBJECT = "disk "
 _LIO_PREFIX = "naa.6001405"
 """LIO appends the first 25 hexadecimal digits of a disk's serial number to it."""
 WWID_PREFIX = _LIO_PREFIX + "4ac71"
@@ -33,20 +34,30 @@ def serial_of(wwid: str) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LocalDisk:
-    wwid: str
-    node: str
-    """It is empty if that node has left the cluster."""
-    address: str
-    network: str
+class SharedDisk(DirectiveValue):
+    host: int = 0
+    """The number of its node."""
+    address: str = ""
+    network: str = ""
     """Only nodes with an address in this network log in. It is empty if the disk uses the heartbeat addresses."""
-    leg: bool
+    leg: bool = False
     """Otherwise it is a mirror witness."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalDisk:
+    """A `SharedDisk` with the name of its node, which is empty if that node has left the cluster."""
+
+    wwid: str
+    node: str
+    address: str
+    network: str
+    leg: bool
+
+
 def local_disks(directives: Mapping[str, Directive], numbers: Mapping[str, int]) -> dict[str, LocalDisk]:
-    """Returns the shared disks by WWID. A copy that an older release passed on has no host, and does not count."""
-    shared = {wwid: directive for wwid, directive in _of_disks(directives).items() if directive.on and directive.host}
+    """Returns the shared disks by WWID."""
+    shared = {wwid: SharedDisk.of(each) for wwid, each in with_prefix(directives, DISK_SUBJECT).items() if each.on}
     names = {number: name for name, number in numbers.items()} if shared else {}
     return {
         wwid: LocalDisk(
@@ -57,9 +68,4 @@ def local_disks(directives: Mapping[str, Directive], numbers: Mapping[str, int])
 
 
 def withdrawn(directives: Mapping[str, Directive]) -> frozenset[str]:
-    return frozenset(wwid for wwid, directive in _of_disks(directives).items() if not directive.on)
-
-
-def _of_disks(directives: Mapping[str, Directive]) -> dict[str, Directive]:
-    subjects = (subject for subject in directives if subject.startswith(DISK_SUBJECT))
-    return {subject.removeprefix(DISK_SUBJECT): directives[subject] for subject in subjects}
+    return frozenset(wwid for wwid, directive in with_prefix(directives, DISK_SUBJECT).items() if not directive.on)

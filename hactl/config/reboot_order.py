@@ -5,14 +5,12 @@ It names the boot of each host, so a host obeys it at most once, however long th
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, field, replace
 
-from hactl.config.directives import Directive
+from hactl.config.directives import Directive, DirectiveValue
 from hactl.protocol.rolling import reboot_obstacle
 from hactl.protocol.status import ClusterStatus
-from nodewatch.decode import FromAnyRelease, structure
 
 REBOOT = "reboot"
 TURN_MS = 60_000
@@ -22,8 +20,8 @@ PATIENCE_MS = 3600_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RebootOrder(FromAnyRelease):
-    boots: dict[str, str]
+class RebootOrder(DirectiveValue):
+    boots: dict[str, str] = field(default_factory=dict)
     """The boot that each host has yet to end, in the order of their turns."""
     power_off: bool = False
     turn_until_unix_ms: int = 0
@@ -33,16 +31,16 @@ class RebootOrder(FromAnyRelease):
 
     @classmethod
     def pending(cls, directive: Directive, now_unix_ms: float) -> RebootOrder | None:
-        if not directive.details or not directive.in_force(now_unix_ms) or directive.done:
+        if not directive.in_force(now_unix_ms) or directive.done:
             return None
-        order = structure(cls, json.loads(directive.details))
+        order = cls.of(directive)
         if order.turn_until_unix_ms and directive.lasts_ms:
             return replace(order, turn_until_unix_ms=int(now_unix_ms) + TURN_MS - directive.spent_ms)
         return order
 
-    def stored(self, by: str, lasts_ms: int, now_unix_ms: int) -> Directive:
-        directive = Directive(on=True, by=by, done=self.done, details=json.dumps(asdict(self)))
-        return directive.lasting(lasts_ms, now_unix_ms)
+    @property
+    def has_ended(self) -> bool:
+        return self.done
 
     def is_due(self, node: str, boot: str, now_unix_ms: float) -> bool:
         due = list(self.boots.items())[: None if self.power_off else 1]

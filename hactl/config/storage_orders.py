@@ -1,28 +1,25 @@
-"""The orders to change the LUNs of a volume, to apply its new settings and to forget it. Pure.
+"""The orders to change the LUNs of a volume, and to apply its new settings. Pure.
 
 Each volume has at most one of each. `hactl/volume/changes/next_step.py` says how they are carried out.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
-from functools import lru_cache
+from dataclasses import dataclass, field, replace
 
-from hactl.config.directives import NO_DIRECTIVE, VOLUME_SUBJECT, Directive
+from hactl.config.directives import NO_DIRECTIVE, Directive, DirectiveValue, with_prefix
 from hactl.protocol.changes import LunEdit
-from nodewatch.decode import FromAnyRelease, structure
 
 STORAGE_SUBJECT = "luns "
 SETTINGS_SUBJECT = "settings "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StorageOrder(FromAnyRelease):
+class StorageOrder(DirectiveValue):
     """An order without an `edit` only finishes what the label shows."""
 
-    edit: LunEdit
+    edit: LunEdit = field(default_factory=LunEdit)
     before: tuple[str, ...] = ()
     """The LUNs that the label must name for the change to begin."""
     begin_by_unix_ms: int = 0
@@ -46,38 +43,19 @@ class StorageOrder(FromAnyRelease):
     def closed(self, failure: str = "") -> StorageOrder:
         return replace(self, begin_by_unix_ms=0, failure=failure)
 
-    def stored(self, by: str) -> Directive:
-        return Directive(on=True, by=by, done=not self.pending, details=json.dumps(asdict(self)))
+    @property
+    def has_ended(self) -> bool:
+        return not self.pending
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SettingsOrder(FromAnyRelease):
+class SettingsOrder(DirectiveValue):
     """The primary of this epoch has written settings that take effect when a node next takes the volume."""
 
-    epoch: int
+    epoch: int = 0
     maintenance: tuple[int, int] = (0, 0)
-
-    @classmethod
-    def of(cls, directive: Directive) -> SettingsOrder | None:
-        return structure(cls, json.loads(directive.details)) if directive.details and not directive.done else None
-
-    def stored(self, *, moves: bool) -> Directive:
-        """Without `moves`, it only records that a move is due."""
-        return Directive(on=True, wanted="started" if moves else "", details=json.dumps(asdict(self)))
-
-
-def removal(placement: Directive, name: str) -> Directive:
-    """A removal is noted in the volume's last stop, so that starting or importing the volume ends it."""
-    return replace(placement, on=True, details=json.dumps({"removed": name}))
-
-
-def removed_volumes(directives: Mapping[str, Directive]) -> dict[str, str]:
-    """Returns their last names by UUID."""
-    return {
-        subject.removeprefix(VOLUME_SUBJECT): details["removed"]
-        for subject, directive in directives.items()
-        if subject.startswith(VOLUME_SUBJECT) and "removed" in (details := json.loads(directive.details or "{}"))
-    }
+    wanted: str = ""
+    """It is "started" if the leader is to move the volume. Otherwise the order only records that a move is due."""
 
 
 def settings_of(uuid: str) -> str:
@@ -85,16 +63,13 @@ def settings_of(uuid: str) -> str:
 
 
 def is_move_due(directives: Mapping[str, Directive], uuid: str, epoch: int) -> bool:
-    order = SettingsOrder.of(directives.get(settings_of(uuid), NO_DIRECTIVE))
-    return order is not None and order.epoch == epoch
+    directive = directives.get(settings_of(uuid), NO_DIRECTIVE)
+    return directive.on and not directive.done and SettingsOrder.of(directive).epoch == epoch
 
 
 def ordered_moves(directives: Mapping[str, Directive]) -> dict[str, SettingsOrder]:
-    return {
-        subject.removeprefix(SETTINGS_SUBJECT): order
-        for subject, directive in directives.items()
-        if subject.startswith(SETTINGS_SUBJECT) and directive.wanted and (order := SettingsOrder.of(directive))
-    }
+    found = with_prefix(directives, SETTINGS_SUBJECT).items()
+    return {uuid: order for uuid, each in found if not each.done and (order := SettingsOrder.of(each)).wanted}
 
 
 def storage_of(uuid: str) -> str:
@@ -102,26 +77,16 @@ def storage_of(uuid: str) -> str:
 
 
 def storage_order(directives: Mapping[str, Directive], uuid: str) -> StorageOrder | None:
-    """Returns the last order for this volume. A copy that an older release passed on does not count."""
-    return _decoded(directives.get(storage_of(uuid), NO_DIRECTIVE).details)
+    """Returns the last order for this volume."""
+    directive = directives.get(storage_of(uuid), NO_DIRECTIVE)
+    return StorageOrder.of(directive) if directive.on else None
 
 
 def pending_orders(directives: Mapping[str, Directive]) -> dict[str, StorageOrder]:
     """Returns the orders that have not ended, by the UUIDs of their volumes."""
-    return {
-        subject.removeprefix(STORAGE_SUBJECT): order
-        for subject, directive in directives.items()
-        if subject.startswith(STORAGE_SUBJECT) and not directive.done and (order := _decoded(directive.details))
-    }
+    found = with_prefix(directives, STORAGE_SUBJECT).items()
+    return {uuid: StorageOrder.of(each) for uuid, each in found if each.on and not each.done}
 
 
 def ordered_luns(directives: Mapping[str, Directive]) -> list[str]:
     return sorted({wwid for order in pending_orders(directives).values() for wwid in (*order.edit.new, *order.local)})
-
-
-@lru_cache(256)
-def _decoded(text: str) -> StorageOrder | None:
-    try:
-        return structure(StorageOrder, json.loads(text))
-    except ValueError:
-        return None

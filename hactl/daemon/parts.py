@@ -20,6 +20,7 @@ from hactl.api.routing import Router
 from hactl.api.status.problems import LOCAL_CHECKS
 from hactl.background import Background, JobOwner
 from hactl.backup.driver import BackupDriver
+from hactl.backup.requests import BACKUP_SUBJECT
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.counts import TakeoverCounts
@@ -32,14 +33,16 @@ from hactl.cluster.releases import Releases
 from hactl.cluster.requests import Messenger
 from hactl.cluster.updates import Updates
 from hactl.cluster.witness import RECORD, Witness
-from hactl.config.directives import Directives
+from hactl.config.directive_store import Directives
 from hactl.config.files import ConfigFile
+from hactl.config.orders import removed_volumes
 from hactl.config.settings import Config, Paths
-from hactl.config.storage_orders import is_move_due, removed_volumes
+from hactl.config.storage_orders import is_move_due
 from hactl.daemon.keepalive import Keepalive
 from hactl.file_thread import FileThread
 from hactl.local_disks.feature import LocalDiskFeature
 from hactl.node import Node
+from hactl.notify.driver import SETTINGS as NOTIFY_SETTINGS
 from hactl.notify.driver import Notifier
 from hactl.notify.survey import ProblemSurvey
 from hactl.protocol.placement import MoveVolume
@@ -65,6 +68,8 @@ from nodewatch.ipc._client import NodeWatchClient
 
 EXCHANGE_S = 2.0
 """How often the nodes exchange their histories."""
+SECRET_SUBJECTS = (BACKUP_SUBJECT, NOTIFY_SETTINGS)
+"""The directives whose subjects begin so contain passwords or keys."""
 
 
 class DaemonParts:
@@ -153,7 +158,7 @@ class DaemonParts:
             background=background,
             changed=changed,
         )
-        directives = Directives(paths.stable / "directives.json", self.files, lambda: self.node.on_directives())
+        directives = Directives(paths.stable, self.files, lambda: self.node.on_directives(), SECRET_SUBJECTS)
         files = ConfigFile(config, paths.config, paths.stable)
         context = NodeContext(
             config=config,

@@ -21,7 +21,7 @@ from fs.address._floating_ip import host_interfaces
 from fs.kernel.threads._pool import POOL, CallQueue
 from hactl.background import Job, JobOwner, in_pool
 from hactl.cluster.messages import Report
-from hactl.config.directives import Directives
+from hactl.config.directive_store import Directives
 from hactl.config.local_disks import PORT, LocalDisk, local_disks, withdrawn
 from hactl.config.settings import Config
 from hactl.errors import HaError, RequestRefused

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from hactl.api.directives import store_details
+from hactl.api.directives import store_settings
 from hactl.api.routing import Router
 from hactl.background import Job
 from hactl.cluster.messages import Report
@@ -102,7 +102,7 @@ class Notifier(Feature):
         return replace(report, problems=self.survey.shared)
 
     def _settings(self) -> NotifySettings:
-        return NotifySettings.decode(self.node.directives[SETTINGS].details)
+        return NotifySettings.decode(self.node.directives[SETTINGS].value)
 
     @handler
     async def show(self, request: GetNotifications) -> list[ChannelRow]:
@@ -110,7 +110,7 @@ class Notifier(Feature):
 
     @handler
     async def store(self, request: SetNotifications) -> DirectiveIssued:
-        node, details = self.node, ""
+        node, settings = self.node, None
         if not node.view.leader:
             raise RequestRefused("there is no leader now. Nothing was changed")
         if request.private:
@@ -119,8 +119,8 @@ class Notifier(Feature):
             since = {channel: before.get(channel, unix_s) for channel in wanted.destinations()}
             numbers = self._settings().since_number | dict.fromkeys(since.keys() - before, node.history.state().newest)
             numbers = {channel: numbers[channel] for channel in since if channel in numbers}
-            details = replace(wanted, since_unix_s=since, since_number=numbers).encode()
-        return await store_details(node, SETTINGS, details)
+            settings = replace(wanted, since_unix_s=since, since_number=numbers)
+        return await store_settings(node, SETTINGS, settings)
 
     @handler
     async def test(self, request: SendTestMessages) -> list[DeliveryRow]:
@@ -141,7 +141,7 @@ class Notifier(Feature):
     async def carry_out(self, request: DeliverNotice) -> Delivery:
         if request.channel not in self._settings().destinations():
             raise RequestRefused(f"it has no settings for the {request.channel}")
-        delivery = await courier.deliver(request.channel, self.node.directives[SETTINGS].details, request.notice)
+        delivery = await courier.deliver(request.channel, self.node.directives[SETTINGS].value, request.notice)
         if (channel := self._channels.get(request.channel)) and channel.trouble and not delivery.trouble:
             channel.trouble, channel.next_s = "", 0.0
         return delivery

@@ -6,14 +6,12 @@ which it derived that. If both sides of a partition have done so, neither ledger
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass, field
-from functools import lru_cache
+from dataclasses import dataclass, field
 
 from hactl.cluster.messages import ProblemReport
-from hactl.config.directives import Directive
-from nodewatch.decode import FromAnyRelease, structure
+from hactl.config.directives import Directive, DirectiveValue
+from nodewatch.decode import FromAnyRelease
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,8 +26,8 @@ class SeenProblem(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ledger(FromAnyRelease):
-    since_unix_s: int
+class Ledger(DirectiveValue):
+    since_unix_s: int = 0
     """When the channel was switched on."""
     sent_unix_s: int = 0
     owed: dict[str, SeenProblem] = field(default_factory=dict)
@@ -45,22 +43,10 @@ class Ledger(FromAnyRelease):
     replaces: dict[str, tuple[int, int]] = field(default_factory=dict)
     """The serial of each directive that this ledger includes, by its subject."""
 
-    def stored(self) -> Directive:
-        return Directive(on=True, details=json.dumps(asdict(self)))
-
-
-@lru_cache(32)
-def _decoded(details: str) -> Ledger | None:
-    """A damaged ledger is ignored, which can only cause a duplicate."""
-    try:
-        return structure(Ledger, json.loads(details))
-    except ValueError:
-        return None
-
 
 def merged(directives: Mapping[str, Directive], since_unix_s: int) -> Ledger:
-    """Combines the directives of all nodes."""
-    ledgers = {subject: ledger for subject, each in directives.items() if (ledger := _decoded(each.details))}
+    """Combines the directives of all nodes. A damaged ledger is ignored, which can only cause a duplicate."""
+    ledgers = {subject: Ledger.of(each) for subject, each in directives.items()}
     current = [
         ledger
         for subject, ledger in sorted(ledgers.items(), key=lambda item: item[1].sent_unix_s)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from hactl.config.directives import DirectiveValue
 from hactl.config.secrets import is_plain_http
 from hactl.errors import CommandFailed, Exit
 from hactl.notify.requests import HEARTBEAT, MAIL, WEBHOOK
-from nodewatch.decode import FromAnyRelease, structure
+from nodewatch.decode import structure
 
 STARTTLS, IMPLICIT, NO_TLS = "starttls", "implicit", "none"
 PORTS = {STARTTLS: 587, IMPLICIT: 465, NO_TLS: 25}
@@ -27,7 +28,7 @@ class InvalidNotifySettings(CommandFailed):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NotifySettings(FromAnyRelease):
+class NotifySettings(DirectiveValue):
     """The methods raise InvalidNotifySettings."""
 
     recipients: tuple[str, ...] = ()
@@ -50,9 +51,6 @@ class NotifySettings(FromAnyRelease):
             return structure(cls, json.loads(text or "{}"))
         except ValueError:
             raise InvalidNotifySettings("the settings are malformed; set them again") from None
-
-    def encode(self) -> str:
-        return json.dumps(asdict(self))
 
     def server(self) -> tuple[str, int]:
         found = _SERVER.fullmatch(self.smtp)

@@ -93,7 +93,7 @@ def test_the_recipes_work_from_one_node_and_leave_no_secret_in_the_open(lab):
         holders = host.sh(
             f'grep -rlF -D skip -e "$1" -e "$2" {places} | xargs stat -c "%a %n"', *secrets, timeout_s=120
         )
-        assert {line.removesuffix(".spare") for line in holders.splitlines()} == {"600 /var/lib/hactl/directives.json"}
+        assert {line.removesuffix(".spare") for line in holders.splitlines()} == {"600 /var/lib/hactl/secrets.json"}
         resident_kb = int(host.sh("grep VmRSS /proc/$(systemctl show -P MainPID hactld)/status").split()[1])
         print(f"hactld on {host.name} has {resident_kb} kB")
 
@@ -174,7 +174,7 @@ def test_removed_settings_leave_neither_secrets_nor_an_alert(lab):
     for kind in ("restic", "offsite"):
         hactl(node, f"volume backup remove v1 {kind}")
     wait_until(lambda: shown(node) == {}, "the successes to be forgotten", 30, 1)
-    node.sh("! grep PRIVATE /var/lib/hactl/directives.json*")
+    node.sh("! grep PRIVATE /var/lib/hactl/*.json*")
     assert "nothing was changed" in hactl(node, "volume backup remove v1 restic")
 
 

@@ -16,8 +16,8 @@ from fencing.testing.fake import FakeLogicalUnit, seed_label
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.messages import OrderReport, Report
 from hactl.cluster.placement.disk_orders import storage_directives
-from hactl.config.directives import DISK_SUBJECT, Directive
-from hactl.config.local_disks import WWID_PREFIX
+from hactl.config.directives import Directive
+from hactl.config.local_disks import DISK_SUBJECT, WWID_PREFIX, SharedDisk
 from hactl.config.storage_orders import pending_orders, storage_of
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import LunEdit, LunLayout
@@ -46,7 +46,7 @@ class World(local_disks.World):
         self.named = {node.nexus.decode(): node for node in self.everybody}
         self.issued_s = {}
         self.directives = {
-            DISK_SUBJECT + wwid: Directive(on=True, host=host, address=f"192.0.2.{host}", leg=host < 3)
+            DISK_SUBJECT + wwid: SharedDisk(host=host, address=f"192.0.2.{host}", leg=host < 3).stored()
             for host, wwid in enumerate(self.WWIDS, start=1)
         }
         self.plain = None

@@ -12,12 +12,14 @@ import random
 import selectors
 from collections import Counter
 from contextvars import ContextVar
+from dataclasses import replace
 from itertools import count
+from pathlib import Path
 from types import SimpleNamespace as Fake
 from unittest.mock import patch
 
 from hactl.background import Background
-from hactl.config.directives import Directive, Directives
+from hactl.config.directive_store import Directives
 from hactl.errors import NoAnswer
 from hactl.notify import courier
 from hactl.notify.courier import DELIVERY_S, Delivery
@@ -71,8 +73,8 @@ class Member:
         self.clock = Fake(monotonic_s=model.now_s, unix_ms=lambda: (EPOCH_S + model.now_s() + number) * 1000)
         self.view, self.entries = Fake(term=1), {}
         self.history = Fake(known=lambda: tuple(self.entries), entry=self.entries.get)
-        self.directives = Directives(Fake(read_text=lambda: "{}"), None)
-        self.directives.learn({SETTINGS: Directive(term=1, on=True, details=model.settings.encode())})
+        self.directives = Directives(Path("/nonexistent"), None)
+        self.directives.learn({SETTINGS: replace(model.settings.stored(), term=1)})
         self.notifier = None
 
     def start(self):

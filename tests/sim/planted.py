@@ -14,7 +14,7 @@ from fencing.model import Key
 from fs.health.faults import ServiceCheck
 from hactl.cluster.placement import decision, effects, revocation, safety
 from hactl.cluster.placement.effects import Cause, Give, Release, Revoke, SwitchOff
-from hactl.config.directives import Directives
+from hactl.config.directive_store import _DirectiveFile
 from hactl.volume.steps.executor import Executor
 from hactl.volume.steps.gate import GateKeeper
 from nodewatch.config.options import POWER, RESERVATION
@@ -152,12 +152,12 @@ def node_revoked_for_one_lun() -> Iterator[dict[str, Any]]:
 @contextlib.contextmanager
 def fence_not_loaded() -> Iterator[dict[str, Any]]:
     """A fence lives only in the memory of the hactld processes."""
-    shipped = Directives._load
+    shipped = _DirectiveFile._load
 
-    def load(self: Directives) -> dict[str, Any]:
+    def load(self: _DirectiveFile) -> dict[str, Any]:
         return {subject: order for subject, order in shipped(self).items() if not subject.startswith("fence ")}
 
-    with patch.object(Directives, "_load", load):
+    with patch.object(_DirectiveFile, "_load", load):
         yield {"schedule": [Fault(4000, "fence", "n2", math.inf, 1), Fault(8000, "restart-hactlds", "n1", 500, 1)]}
 
 

@@ -28,7 +28,7 @@ def test_settings_from_any_node_reach_all_and_return_to_one_that_has_lost_them(c
     stored = cluster.call(other, GET)
     assert BackupSettings.decode(stored["restic"]).variables == SETTINGS.variables
     assert [cluster.call(host, GET) for host in cluster.hosts.values()] == [stored] * 3
-    del primary.files.present["/var/lib/hactl/directives.json"]
+    del primary.files.present["/var/lib/hactl/secrets.json"]
     cluster.restart_hactld(primary)
     cluster.until(lambda: cluster.call(primary, GET) == stored)
     history = cluster.call(other, GetHistory(kind="all"))
@@ -41,8 +41,9 @@ def test_settings_from_any_node_reach_all_and_return_to_one_that_has_lost_them(c
 def test_the_secrets_of_a_removed_volume_are_forgotten(cluster):
     primary, (other, _) = cluster.serve()
     cluster.call(other, SET)
+    assert [name for name, text in primary.files.present.items() if "s3cret" in text] == ["/var/lib/hactl/secrets.json"]
     cluster.call(other, RescanDisks(volume="v1", removed=cluster.label(cluster.unit).volume_uuid))
-    assert "s3cret" not in primary.files.present["/var/lib/hactl/directives.json"]
+    assert "s3cret" not in str(primary.files.present)
 
 
 @pytest.mark.parametrize(

@@ -56,8 +56,10 @@ def test_every_node_sends_a_test_and_none_shows_the_password(cluster):
     shown = [cluster.call(cluster.hosts[3], request) for request in (GetNotifications(), GetHistory(kind="all"))]
     assert "set-notifications" in repr(shown) and "s3cret" not in repr(encode([shown, status_on(cluster.n1)]))
     assert not cluster.has_logged("s3cret")
+    files = cluster.hosts[3].files.present
+    assert [name for name, text in files.items() if "s3cret" in text] == ["/var/lib/hactl/secrets.json"]
     assert cluster.call(cluster.n1, SetNotifications()).changed
-    assert "s3cret" not in cluster.hosts[3].files.present["/var/lib/hactl/directives.json"]
+    assert "s3cret" not in str(files)
 
 
 def test_a_node_that_cannot_look_for_problems_fails_the_test(cluster):

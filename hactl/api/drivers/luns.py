@@ -17,9 +17,10 @@ from hactl.background import Job
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import OrderReport
 from hactl.cluster.placement import PlacementPlan, candidates
-from hactl.cluster.placement.disk_orders import require_storage_orders
+from hactl.cluster.placement.disk_orders import require_reports
 from hactl.cluster.placement.effects import knows_all_orders
-from hactl.config.directives import DISK_SUBJECT, Directive
+from hactl.config.directives import Directive
+from hactl.config.local_disks import DISK_SUBJECT
 from hactl.config.storage_orders import StorageOrder, ordered_moves, pending_orders, settings_of, storage_of
 from hactl.errors import HaError
 from hactl.feature import Feature
@@ -97,7 +98,7 @@ class ChangeDriver(Feature):
 
     @handler
     async def check(self, request: CheckLuns) -> CheckedLuns:
-        require_storage_orders(self.node.facts())
+        require_reports(self.node.facts())
         return await check_luns(self.node.volumes.served(request.volume).changes, convert(LunEdit, request))
 
     @handler

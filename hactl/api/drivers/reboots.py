@@ -41,7 +41,7 @@ def reboot_directive(request: RebootHosts, facts: ClusterFacts) -> Directive:
         raise RequestRefused("the hosts are already being rebooted or shut down; see `hactl status`")
     turn_ms, named = now_ms + TURN_MS if request.power_off else 0, {name: boots[name] for name in request.nodes}
     order = RebootOrder(boots=named, power_off=request.power_off, turn_until_unix_ms=turn_ms)
-    return order.stored(request.by, TURN_MS if request.power_off else PATIENCE_MS, now_ms)
+    return order.stored(request.by).lasting(TURN_MS if request.power_off else PATIENCE_MS, now_ms)
 
 
 def reboot_progress(state: ClusterStatus, facts: ClusterFacts) -> RebootProgress:
@@ -85,7 +85,8 @@ class RebootDriver(Feature):
             after = order.advanced(self.state(), _boots(facts), now_ms)[0]
             if after != order:
                 left_ms = directive.left_ms(now_ms) if after.boots == order.boots else PATIENCE_MS
-                node.directives.issue(REBOOT, after.stored(directive.by, left_ms, now_ms), facts.term, facts.base)
+                following = after.stored(directive.by).lasting(left_ms, now_ms)
+                node.directives.issue(REBOOT, following, facts.term, facts.base)
                 return
         # The leader may be the first to go, so the others must know the order before.
         copies = ((report.directives if report else {}).get(REBOOT, NO_DIRECTIVE) for _, report in facts.working())

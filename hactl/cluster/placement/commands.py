@@ -10,7 +10,9 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.disk_orders import require_reports, shared_disk
 from hactl.cluster.placement.plan import PlacementPlan
 from hactl.cluster.placement.ranking import candidates, unfit
-from hactl.config.directives import DISK_SUBJECT, MAINTENANCE, Directive, drain_of, fence_of, placement_of, power_off_of
+from hactl.config.directives import MAINTENANCE, Directive, drain_of, fence_of, placement_of, power_off_of
+from hactl.config.local_disks import DISK_SUBJECT
+from hactl.config.orders import ConfirmedOff, Fence, VolumeOrder
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.nodes import DirectiveRequest, SetDrained, ShareDisk
 from hactl.protocol.placement import (
@@ -67,10 +69,11 @@ def placement_order(request: PlacementRequest, plan: PlacementPlan, facts: Clust
     if volume in facts.contested and len(meant) > 1 and not facts.holder(volume):
         raise RequestRefused(f"volume {volume}: {facts.contested[volume]}. Nothing was changed")
     label, wanted = facts.latest(volume), "stopped" if isinstance(request, StopVolume) else "started"
-    directive = Directive(on=True, by=request.by, wanted=wanted, label_seq=label.seq)
-    if not isinstance(request, StartVolume | StopVolume):
-        directive = _move(request, directive, plan, facts)
-    return Order(placement_of(label.uuid), directive, changed=facts.wanted(volume) != wanted or bool(directive.target))
+    order = VolumeOrder(wanted=wanted, label_seq=label.seq)
+    if isinstance(request, StartVolume | StopVolume):
+        return Order(placement_of(label.uuid), order.stored(request.by), changed=facts.wanted(volume) != wanted)
+    move = _move(request, order, plan, facts).stored(request.by)
+    return Order(placement_of(label.uuid), move.lasting(DEADLINE_MS, facts.now_unix_ms), changed=True)
 
 
 def _node_order(request: FenceNode | UnfenceNode | ConfirmOff, facts: ClusterFacts) -> Order:
@@ -83,11 +86,11 @@ def _node_order(request: FenceNode | UnfenceNode | ConfirmOff, facts: ClusterFac
             if name == facts.me:
                 what = f"{name} is the leader and cannot fence itself"
                 raise RequestRefused(f"{what}: run `systemctl stop hactl-nodewatch` there, or cut its power")
-            power = request.level == Level.POWER or (fence.on and fence.power)
-            return Order(fence_of(number), Directive(on=True, by=request.by, power=power), changed=not fence.on)
+            power = request.level == Level.POWER or (fence.on and Fence.of(fence).power)
+            return Order(fence_of(number), Fence(power=power).stored(request.by), changed=not fence.on)
         case UnfenceNode():
             power = request.level == Level.POWER or facts.orders.to_switch_on(name)
-            directive = Directive(by=request.by, power=power)
+            directive = Fence(power=power).stored(request.by, on=False)
             directive = directive.lasting(DEADLINE_MS, facts.now_unix_ms) if power else directive
             return Order(fence_of(number), directive, changed=fence.on)
         case ConfirmOff():
@@ -95,13 +98,13 @@ def _node_order(request: FenceNode | UnfenceNode | ConfirmOff, facts: ClusterFac
                 raise RequestRefused(f"{name} is not off: it still sends heartbeats. Nothing was changed")
             if not node.lease_ended:  # A mistaken confirmation must not shorten the wait for the node lease.
                 raise RequestRefused(f"the node lease of {name} may not have ended yet; try again in a few seconds")
-            directive = Directive(on=True, by=request.by, generation=node.generation, life=node.last_life or 0)
+            directive = ConfirmedOff(generation=node.generation, life=node.last_life or 0).stored(request.by)
             return Order(power_off_of(number), directive, changed=node.proof.power is not Power.OFF)
         case _ as unreachable:
             assert_never(unreachable)
 
 
-def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: ClusterFacts) -> Directive:
+def _move(request: MoveVolume, start: VolumeOrder, plan: PlacementPlan, facts: ClusterFacts) -> VolumeOrder:
     """A volume that waits for its lost primary can be moved, too."""
     volume, current = request.volume, plan.table.get(request.volume)
     if facts.wanted(volume) == "stopped" or (current is not None and not current.node):
@@ -117,5 +120,4 @@ def _move(request: MoveVolume, start: Directive, plan: PlacementPlan, facts: Clu
         why = unfit(target, facts.reports_of(volume).get(target), facts)
         raise RequestRefused(f"{target} is not ready to take {volume}: {why or 'it is not in its list of nodes'}")
     cause = request.cause + (f" by {request.by}" if request.by else "")
-    move = replace(start, source=source, target=target, cause=cause, unhurried=not request.now)
-    return move.lasting(DEADLINE_MS, facts.now_unix_ms)
+    return replace(start, source=source, target=target, cause=cause, unhurried=not request.now)

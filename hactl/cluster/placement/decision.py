@@ -102,8 +102,8 @@ def _place(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Place
     source = current.source if current is not None and not current.node else ""
     if source in facts.nodes and not cleared(plan, source, volume, facts):  # it may have been removed since
         return plan, f"waiting for {source} to leave"
-    if order := new_order(plan, volume, facts):
-        plan = begin_order(plan, volume, order, facts)
+    if new_order(plan, volume, facts):
+        plan = begin_order(plan, volume, facts)
     return _give(plan, volume, facts)
 
 
@@ -121,7 +121,7 @@ def _take_away(plan: PlacementPlan, volume: str, current: Assignment, facts: Clu
 
     order = new_order(plan, volume, facts)
     if order is not None and order.source == node and order.target in candidates(plan, volume, facts):
-        return move(begin_order(plan, volume, order, facts), Cause.ORDER, order.cause, unhurried=order.unhurried)
+        return move(begin_order(plan, volume, facts), Cause.ORDER, order.cause, unhurried=order.unhurried)
     if on_standby(node, facts) and candidates(plan, volume, facts):
         return move(plan, Cause.ORDER, f"{node} is on standby", unhurried=True)
     if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):

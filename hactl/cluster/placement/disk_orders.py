@@ -10,8 +10,8 @@ from dataclasses import replace
 from fencing.label import MemberState
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.copies import copies_of, newest_report, volume_on
-from hactl.config.directives import DISK_SUBJECT, MAINTENANCE, Directive
-from hactl.config.local_disks import is_well_formed, local_disks
+from hactl.config.directives import MAINTENANCE, Directive
+from hactl.config.local_disks import DISK_SUBJECT, SharedDisk, is_well_formed, local_disks
 from hactl.config.storage_orders import StorageOrder, pending_orders, storage_of, storage_order
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.protocol.changes import LunEdit
@@ -59,7 +59,7 @@ def shared_disk(request: ShareDisk, facts: ClusterFacts) -> Directive:
         if before.node != request.node and (has_it or not before.leg):
             raise RequestRefused(f"{before.node} still has that disk, so this one is a copy. Nothing was changed")
     number, leg = facts.orders.numbers[request.node], before.leg if before else request.leg
-    return Directive(on=True, by=request.by, host=number, address=address, network=network, leg=leg)
+    return SharedDisk(host=number, address=address, network=network, leg=leg).stored(request.by)
 
 
 def released_disks(request: RescanDisks, facts: ClusterFacts) -> list[str]:
@@ -75,11 +75,11 @@ def readdressed_disks(facts: ClusterFacts) -> Iterator[tuple[str, Directive]]:
     """Yields a new directive for each disk whose host has reported another address."""
     for name, report in facts.working():
         for wwid, address in ((report and report.disk_addresses) or {}).items():
-            before = facts.orders[subject := DISK_SUBJECT + wwid]
+            disk = SharedDisk.of(before := facts.orders[subject := DISK_SUBJECT + wwid])
             with suppress(ValueError):
                 address = str(ipaddress.ip_address(address))
-                if before.on and before.host == facts.orders.numbers[name] and before.address != address:
-                    yield subject, replace(before, address=address)
+                if before.on and disk.host == facts.orders.numbers[name] and disk.address != address:
+                    yield subject, replace(disk, address=address).stored(before.by)
 
 
 def orders_to_reconnect(subjects: Collection[str], facts: ClusterFacts) -> Iterator[tuple[str, Directive]]:
@@ -88,9 +88,9 @@ def orders_to_reconnect(subjects: Collection[str], facts: ClusterFacts) -> Itera
     for name in facts.volumes() if subjects else ():
         hosts = copies_of(name, facts).hosts
         if facts.holder(name) and (nodes := {node for wwid, node in hosts.items() if DISK_SUBJECT + wwid in subjects}):
-            order = pending.get(facts.uuid(name), StorageOrder(edit=LunEdit(), local=tuple(hosts)))
+            order = pending.get(facts.uuid(name), StorageOrder(local=tuple(hosts)))
             order = replace(order, readdressed=tuple(sorted(nodes.union(order.readdressed))))
-            yield storage_of(facts.uuid(name)), order.stored("")
+            yield storage_of(facts.uuid(name)), order.stored()
 
 
 def storage_directives(request: ChangeStorage, facts: ClusterFacts) -> dict[str, Directive]:
@@ -100,7 +100,7 @@ def storage_directives(request: ChangeStorage, facts: ClusterFacts) -> dict[str,
     if name not in facts.volumes() or name in facts.contested:
         raise RequestRefused(f"no node knows a volume {name!r}, or several have that name; see `hactl status`")
     uuid, orders = facts.uuid(name), pending_orders(facts.orders.directives)
-    earlier = orders.pop(uuid, StorageOrder(edit=LunEdit()))
+    earlier = orders.pop(uuid, StorageOrder())
     last = storage_order(facts.orders.directives, uuid) or earlier  # A restored label lacks the disks that it added.
     former = (wwid for wwid in last.after if volume_on(wwid, facts) is None)
     local = tuple(sorted(filter(is_well_formed, {*earlier.local, *former, *request.before, *edit.new})))

@@ -8,6 +8,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.effects import Cause, last_primary
 from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan
 from hactl.config.directives import Directive, placement_of, power_off_of
+from hactl.config.orders import VolumeOrder
 from hactl.protocol.phases import VolumePhase
 
 
@@ -34,15 +35,16 @@ def on_standby(name: str, facts: ClusterFacts) -> bool:
     return report is not None and report.standby and not report.without_state
 
 
-def new_order(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> Directive | None:
+def new_order(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> VolumeOrder | None:
     """Returns the pending order for the volume, unless this leader has begun it."""
-    order = facts.pending(volume)
-    return order if order is not None and plan.begun.get(facts.latest(volume).uuid) != order.serial else None
+    order, uuid = facts.pending(volume), facts.latest(volume).uuid
+    return order if order is not None and plan.begun.get(uuid) != facts.orders[placement_of(uuid)].serial else None
 
 
-def begin_order(plan: PlacementPlan, volume: str, order: Directive, facts: ClusterFacts) -> PlacementPlan:
+def begin_order(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> PlacementPlan:
     """Nodes that failed before the order get another try."""
-    begun = {**plan.begun, facts.latest(volume).uuid: order.serial}
+    uuid = facts.latest(volume).uuid
+    begun = {**plan.begun, uuid: facts.orders[placement_of(uuid)].serial}
     return replace(plan, begun=begun, tried={**plan.tried, volume: {}})
 
 
@@ -52,11 +54,12 @@ def ended_orders(plan: PlacementPlan, facts: ClusterFacts) -> dict[str, Directiv
     for volume in facts.volumes() if facts.orders.directives else ():
         if (order := facts.pending(volume)) is not None and _carried_out(order, plan, volume, facts):
             label = facts.latest(volume)
-            ended[placement_of(label.uuid)] = replace(order, done=True, label_seq=label.seq)
+            subject, value = placement_of(label.uuid), replace(order, label_seq=label.seq).encode()
+            ended[subject] = replace(facts.orders[subject], done=True, value=value)
     return ended
 
 
-def _carried_out(order: Directive, plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
+def _carried_out(order: VolumeOrder, plan: PlacementPlan, volume: str, facts: ClusterFacts) -> bool:
     """A move has also ended if its target failed, or is not ready when a new leader takes the order up."""
     current, reports = plan.table.get(volume), facts.reports_of(volume)
     if current is None or facts.latest(volume).wanted != order.wanted:

@@ -14,12 +14,13 @@ from hactl.cluster.placement.progress import stalled
 from hactl.cluster.placement.ranking import candidates
 from hactl.cluster.placement.safety import cleared
 from hactl.config.directives import fence_of
+from hactl.config.orders import Fence
 
 
 def node_effects(plan: PlacementPlan, facts: ClusterFacts) -> Iterator[Revoke | SwitchOff]:
     """Node watch revokes a silent node without being asked. These are the effects on the other nodes."""
     for name in facts.orders.fenced & facts.nodes.keys():
-        if facts.orders.about(fence_of, name).power:
+        if Fence.of(facts.orders.about(fence_of, name)).power:
             yield SwitchOff(Cause.ORDER, name)
     for revoke in _revocations(plan, facts):
         if not facts.nodes[revoke.node].revoked:

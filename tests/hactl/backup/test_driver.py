@@ -39,8 +39,7 @@ class Primary:
         self.driver = BackupDriver(node=self.node, systemctl=self._systemctl)
 
     def set(self, **settings) -> None:
-        details = BackupSettings(variables={}, **settings).encode()
-        self.node.directives[backup_of("u", "restic")] = Directive(on=True, details=details)
+        self.node.directives[backup_of("u", "restic")] = BackupSettings(**settings).stored()
 
     async def _systemctl(self, *words) -> None:
         assert words == ("start", "hactl-backup@v1.service")

@@ -13,8 +13,7 @@ from fencing.mirror import members
 from hactl.cli import witness
 from hactl.cli.disks import orders, overwrite
 from hactl.cli.volume import create, luns
-from hactl.config.directives import DISK_SUBJECT, Directive
-from hactl.config.local_disks import WWID_PREFIX
+from hactl.config.local_disks import DISK_SUBJECT, WWID_PREFIX, SharedDisk
 from hactl.config.settings import load
 from hactl.local_disks import _backing
 from hactl.local_disks.commands import local, replacement
@@ -86,7 +85,7 @@ def host(daemon, tmp_path, monkeypatch):
 def two_volumes(seen, *, reported=True, shared=True):
     if reported:
         seen.nodes["n1"].report.volumes["v2"] = volume(members=V2)
-    return ordered(seen, DIRECTIVES | {DISK_SUBJECT + B2: Directive(on=shared, host=2, leg=True)})
+    return ordered(seen, DIRECTIVES | {DISK_SUBJECT + B2: SharedDisk(host=2, leg=True).stored(on=shared)})
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ from hactl.background import Background
 from hactl.cluster.leader import Leader
 from hactl.cluster.messages import Assign
 from hactl.cluster.node_fencing import Fencer
-from hactl.config.directives import Directive, Directives, fence_of, power_off_of
+from hactl.config.directive_store import Directives
+from hactl.config.directives import Directive, fence_of, power_off_of
 from hactl.errors import RequestRefused
 from hactl.file_thread import FileThread
 from hactl.protocol.codec import encode

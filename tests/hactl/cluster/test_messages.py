@@ -44,7 +44,7 @@ SEEN = VolumeReport(
 )
 EACH: list[Message] = [
     Report(boot="b", term=3, standby=False, volumes={"v1": SEEN}),
-    Assign(term=3, volumes={"v1": ASSIGNMENT}, kept_out=("n9",), fenced={"n9": {"power": "confirmed"}}),
+    Assign(term=3, volumes={"v1": ASSIGNMENT}, fenced={"n9": {"power": "confirmed"}}),
     NodeRequest(ident="i", verb="move", args={"volume": "v1"}),
     NodeReply(ident="i", error="", result={"target": "n2"}),
     Rescan(),

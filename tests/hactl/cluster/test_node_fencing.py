@@ -13,7 +13,8 @@ from hactl.cluster import _fence_agent
 from hactl.cluster.levels import Level, Power
 from hactl.cluster.members import MemberFacts
 from hactl.cluster.node_fencing import BOOT_MS, GONE_MS, RETRY_MS, Fencer
-from hactl.config.directives import Directive, power_off_of
+from hactl.config.directives import power_off_of
+from hactl.config.orders import ConfirmedOff
 from hactl.errors import RequestRefused
 from nodewatch.config.options import Agent, Fencing
 from nodewatch.ipc.view import NodeView
@@ -191,7 +192,7 @@ def test_the_leader_decides_on_what_was_proved(rig: Rig) -> None:
 )
 def test_an_administrators_word_counts_while_the_node_cannot_have_run_since(rig, term, changes, counts):
     rig.see(lost(), demand=False)
-    word = Directive(term=3, number=1, on=True, by="root", generation=5, life=5)
+    word = replace(ConfirmedOff(generation=5, life=5).stored("root"), term=3, number=1)
     silent = replace(gone(0), **{"generation": 5, "last_life": 5, **changes})
     seen = rig.fencer.add_proofs(ordered(facts(term=term, n1=silent), {power_off_of(1): word}))
     assert (seen.nodes["n1"].proof.stopped_by is Level.POWER, rig.runs) == (counts, [])

@@ -13,7 +13,8 @@ from hactl.cluster.placement.disk_orders import (
     shared_disk,
     storage_directives,
 )
-from hactl.config.directives import DISK_SUBJECT, MAINTENANCE, Directive
+from hactl.config.directives import MAINTENANCE, Directive
+from hactl.config.local_disks import DISK_SUBJECT, SharedDisk
 from hactl.config.storage_orders import storage_of, storage_order
 from hactl.errors import RequestRefused
 from hactl.protocol.changes import LunLayout
@@ -105,7 +106,9 @@ def test_a_second_order_waits_for_the_first_and_inherits_its_disks():
 
 def test_only_the_host_of_a_disk_changes_its_address():
     seen = reporting(cluster(), "n2", disk_addresses={A: "203.0.113.1", B: "203.0.113.2"})
-    assert [(subject, new.address) for subject, new in readdressed_disks(seen)] == [(DISK_SUBJECT + B, "203.0.113.2")]
+    assert [(key, SharedDisk.of(new).address) for key, new in readdressed_disks(seen)] == [
+        (DISK_SUBJECT + B, "203.0.113.2")
+    ]
 
 
 def test_a_leg_changes_its_host_only_if_the_old_one_does_not_have_it():
