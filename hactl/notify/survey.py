@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from hactl.cluster.history.counts import cause_of
 from hactl.cluster.history.store import TAKEOVER
 from hactl.cluster.messages import ProblemReport
 from hactl.node import Node
@@ -35,9 +34,7 @@ def keyed(problems: Iterable[Problem]) -> dict[str, ProblemReport]:
 
 
 def is_failover(entry: HistoryEntry) -> bool:
-    """Releases up to 0.4.1 do not record `after_fault`, but their steps show the loss of a node."""
-    was_lost = any(step.name == "detect" for step in entry.steps) and cause_of(entry) == "failure"
-    return entry.kind == TAKEOVER and entry.verdict == VolumePhase.SERVING and (entry.after_fault or was_lost)
+    return entry.kind == TAKEOVER and entry.verdict == VolumePhase.SERVING and entry.after_fault
 
 
 @dataclass(slots=True)
