@@ -34,7 +34,7 @@ from hactl.cluster.releases import Releases
 from hactl.cluster.updates import Updates, can_wait
 from hactl.config.directive_store import Directives
 from hactl.config.directives import Directive, placement_of, shutdown_of, standby_of
-from hactl.config.orders import Orders, Standby, orders_in_force, removal, removed_volumes
+from hactl.config.orders import Orders, StandbyOrder, orders_in_force, removal, removed_volumes
 from hactl.config.settings import Config
 from hactl.config.storage_orders import ordered_luns
 from hactl.errors import HaError, RequestRefused
@@ -406,7 +406,7 @@ class Node:
     def standby(self) -> bool:
         """This node was drained until hactld restarts."""
         order = self.directives[standby_of(self.config.number)]
-        return order.on and Standby.of(order).boot == self.boot
+        return order.on and StandbyOrder.of(order).boot == self.boot
 
     @property
     def fenced(self) -> dict[str, dict[str, str]]:
@@ -451,7 +451,8 @@ class Node:
 
     def stand_by(self, wanted: bool) -> None:
         """The leader moves the volumes of a node on standby away, and assigns none to it."""
-        self.directives.issue(standby_of(self.config.number), Standby(boot=self.boot).stored(on=wanted), self.view.term)
+        order = StandbyOrder(boot=self.boot).stored(on=wanted)
+        self.directives.issue(standby_of(self.config.number), order, self.view.term)
         _log.info("standby %s", "requested: volumes will be moved away" if wanted else "ended")
 
     def announce_shutdown(self) -> None:

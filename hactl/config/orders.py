@@ -43,7 +43,7 @@ class Fence(DirectiveValue):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standby(DirectiveValue):
+class StandbyOrder(DirectiveValue):
     boot: str = ""
     """It lasts as long as this run of hactld."""
 

@@ -33,7 +33,7 @@ class Primary:
             volumes=SimpleNamespace(seen={"v1": self.volume}),
             directives=defaultdict(Directive),
             background=Background(),
-            jobs=JobOwner(Background()),
+            jobs=JobOwner(Background(), is_open=False),
             clock=SimpleNamespace(monotonic_s=lambda: self.now_s, unix_ms=lambda: self.now_s * 1000),
         )
         self.driver = BackupDriver(node=self.node, systemctl=self._systemctl)

@@ -26,6 +26,7 @@ from hactl.cluster.messages import (
     TakeoverFinished,
     VolumeReport,
 )
+from hactl.config.orders import Fence
 
 ASSIGNMENT = Assignment(
     order=OrderNumber(term=3, number=4), node="n2", wait_ms=900, cause="x", source="n1", leader="n3"
@@ -62,13 +63,13 @@ def test_a_message_survives_the_wire(message: Message) -> None:
 
 
 FIRST_REPORT = {"boot", "term", "standby", "base", "unfit", "volumes"}
-NEWER_THAN_SOME = messages.Report.__dataclass_fields__.keys() - FIRST_REPORT | {"stores_orders", "kept_out", "code"}
+NEWER_THAN_SOME = messages.Report.__dataclass_fields__.keys() - FIRST_REPORT | {"code"}
 """Members that an older release does not send."""
 
 
 @pytest.mark.parametrize("message", EACH[:4], ids=lambda m: type(m).__name__)
 def test_a_message_with_a_member_missing_or_of_another_type_is_refused(message: Message) -> None:
-    body = json.loads(json.dumps(messages.encode(message)))
+    body = json.loads(json.dumps(messages.encode(message, is_upgraded=True)))
     for name in body:
         for wrong in ({k: v for k, v in body.items() if k != name}, {**body, name: 1.5}):
             if name in NEWER_THAN_SOME and name not in wrong:
@@ -87,6 +88,19 @@ def test_nodes_of_two_releases_understand_each_other() -> None:
         messages.decode({name: value for name, value in body.items() if name != "boot"})
 
 
+def test_an_assignment_has_the_fields_without_which_release_0_5_0_drops_it_or_its_orders() -> None:
+    update = messages.Update(of="Assign", before="", after="1", assign=Assign(term=3))
+    for body in (messages.encode(Assign(term=3)), messages.encode(update)["assign"]):
+        assert (body["kept_out"], body["stores_orders"]) == ([], True)
+
+
+def test_a_directive_travels_as_its_record() -> None:
+    report = Report(boot="b", term=3, standby=False, directives={"fence 2": Fence(power=True).stored("root")})
+    body = json.loads(json.dumps(messages.encode(report)))
+    assert body["directives"] == {"fence 2": {"on": True, "by": "root", "power": True}}
+    assert messages.decode(body) == report
+
+
 def test_a_broken_volume_in_a_report_refuses_the_whole_report() -> None:
     body: dict[str, Any] = json.loads(json.dumps(messages.encode(EACH[0])))
     for name, wrong in (("epoch", -1), ("epoch", True), ("holding", 1), ("order", 3), ("nodes", "n1"), ("why", None)):
@@ -103,7 +117,7 @@ JSON = st.recursive(
 KINDS = st.sampled_from([*messages.codec._KINDS, "other"])
 
 
-@given(JSON, KINDS, st.dictionaries(st.sampled_from(["volumes", "term", "kept_out", "boot", "standby", "args"]), JSON))
+@given(JSON, KINDS, st.dictionaries(st.sampled_from(["volumes", "term", "fenced", "boot", "standby", "args"]), JSON))
 def test_anything_else_is_refused_with_one_kind_of_error(body: object, kind: str, fields: dict[str, object]) -> None:
     for each in (body, {"kind": kind, **fields}):
         try:

@@ -17,7 +17,7 @@ TAKING = replace(IDLE, phase="mounting", holding=True)
 
 
 def report(boot: str = "a", **volumes: VolumeReport) -> Report:
-    return Report(boot=boot, term=1, standby=False, deltas=True, volumes=volumes)
+    return Report(boot=boot, term=1, standby=False, volumes=volumes)
 
 
 class Pair:
@@ -87,6 +87,14 @@ def test_a_restarted_node_has_everything_after_a_round() -> None:
     pair.ends["b"].publish(report("again"))
     pair.rounds(1)
     assert pair.has == {"a": report("again"), "b": report(v1=IDLE, v2=IDLE, v3=IDLE)}
+
+
+def test_a_node_that_has_not_reported_gets_the_whole_every_second() -> None:
+    pair = Pair()
+    pair.ends["a"]._readers.clear()
+    pair.ends["a"].publish(report(v1=TAKING, v2=IDLE))
+    pair.ends["a"].repeat()
+    assert pair.sent == [report(v1=TAKING, v2=IDLE)] * 2
 
 
 def test_only_the_next_step_can_wait() -> None:

@@ -10,7 +10,7 @@ from hactl.backup.settings import BackupSettings
 from hactl.config.directive_format import ENVELOPE, VALUE_FIELDS
 from hactl.config.directives import Directive, DirectiveValue
 from hactl.config.local_disks import SharedDisk
-from hactl.config.orders import ConfirmedOff, Fence, Standby, VolumeOrder, removal
+from hactl.config.orders import ConfirmedOff, Fence, StandbyOrder, VolumeOrder, removal
 from hactl.config.reboot_order import RebootOrder
 from hactl.config.storage_orders import SettingsOrder, StorageOrder
 from hactl.notify.ledger import Ledger
@@ -20,7 +20,7 @@ from tests.compatibility import previous_release
 
 VALUES = [
     Fence(power=True),
-    Standby(boot="b"),
+    StandbyOrder(boot="b"),
     ConfirmedOff(generation=5, life=4),
     VolumeOrder(wanted="started", label_seq=3, source="n1", target="n2", cause="why", unhurried=True, removed=""),
     SharedDisk(host=2, address="192.0.2.2", network="192.0.2.0/24", leg=True),
@@ -60,7 +60,7 @@ print(json.dumps([
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory):
-    return previous_release.unpack(tmp_path_factory.mktemp("release"), "59c6521f")
+    return previous_release.unpack(tmp_path_factory.mktemp("release"))
 
 
 def records(count):

@@ -116,7 +116,8 @@ def test_a_leg_changes_its_host_only_if_the_old_one_does_not_have_it():
     with pytest.raises(RequestRefused, match="is a copy"):
         shared_disk(request, cluster(n4=node()))
     for seen in (cluster(n2=gone(), n4=node()), reporting(cluster(n4=node()), "n2", lost_disks=(B,))):
-        assert (shared_disk(request, seen).host, shared_disk(request, seen).leg) == (4, True)
+        disk = SharedDisk.of(shared_disk(request, seen))
+    assert (disk.host, disk.leg) == (4, True)
 
 
 @pytest.mark.parametrize(("host", "wwid", "words"), [("n2", B, "n2 n2:DEVICE"), ("n3", W, "n3 n3")])
