@@ -12,8 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from hactl.cluster.levels import NO_PROOF, Level, Proof, reservations_hold
 from hactl.cluster.messages import Report, VolumeReport
-from hactl.config.directives import Directive
-from hactl.config.orders import Orders
+from hactl.config.orders import Orders, VolumeOrder
 from hactl.protocol.phases import VolumePhase
 from nodewatch.ipc.view import NodeView
 
@@ -93,7 +92,7 @@ class ClusterFacts:
         label = self.latest(volume)
         return self.orders.wanted(label.uuid, label.seq) or label.wanted
 
-    def pending(self, volume: str) -> Directive | None:
+    def pending(self, volume: str) -> VolumeOrder | None:
         """Returns the start, stop or move of the volume that has not been carried out yet."""
         return self.orders.pending(self.latest(volume).uuid) if self.orders.directives else None
 

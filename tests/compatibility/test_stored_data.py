@@ -24,8 +24,10 @@ from hactl.backup.settings import BackupSettings
 from hactl.cluster.history.store import History
 from hactl.cluster.messages import OrderNumber
 from hactl.config import storage_orders
-from hactl.config.directives import MAINTENANCE, Directives, drain_of
+from hactl.config.directive_store import Directives
+from hactl.config.directives import MAINTENANCE, drain_of
 from hactl.config.local_disks import local_disks
+from hactl.config.orders import removed_volumes
 from hactl.config.reboot_order import REBOOT, RebootOrder
 from hactl.local_disks import plan
 from hactl.local_disks._backing import Backing
@@ -91,15 +93,13 @@ def test_the_notes_of_a_snapshot_layer_open():
 
 
 def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kept():
-    directives = Directives(STORED / "0.5.0/var-lib-hactl/directives.json", PromptFiles())
-    restic, offsite = (
-        BackupSettings.decode(directives[backup_of("vu", kind)].details) for kind in ("restic", "offsite")
-    )
+    directives = Directives(STORED / "0.5.0/var-lib-hactl", PromptFiles())
+    restic, offsite = (BackupSettings.of(directives[backup_of("vu", kind)]) for kind in ("restic", "offsite"))
     assert (restic.destination("restic"), restic.forget) == ("sftp:backup@192.0.2.30:/v1", ["--keep-daily", "14"])
     assert (restic.variables["RESTIC_PASSWORD"], restic.ssh_key, restic.known_hosts) == ("secret", "key", "host key")
     assert (offsite.hosts[0].name, offsite.directory, offsite.target_keep) == ("192.0.2.31", "/var/backups/v1", 7)
     assert (offsite.at_s, offsite.every_s, offsite.since_unix_s) == (12600, 21600, 1798761600)
-    settings = NotifySettings.decode(directives[SETTINGS].details)
+    settings = NotifySettings.of(directives[SETTINGS])
     assert settings.destinations() == {
         "mail": "admin@example.org through mail.example.org port 587 (TLS: starttls, user hactl)",
         "webhook": "https://example.org/...",
@@ -108,6 +108,13 @@ def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kep
     ledger = merged(reported, settings.since_unix_s["mail"])
     assert [seen.problem.identity for seen in ledger.open.values()] == [("node-unreachable", None, ("n1",))]
     assert (settings.password, ledger.failovers) == ("secret", {"vu 2": 1798761700})
+
+
+@pytest.mark.parametrize("path", sorted(STORED.glob("*/var-lib-hactl/directives.json")), ids=lambda at: at.parts[-3])
+def test_directives_are_passed_on_as_they_were_stored(path):
+    stored = json.loads(path.read_text())
+    whole = {subject: {name: value for name, value in record.items() if value} for subject, record in stored.items()}
+    assert {subject: each.record() for subject, each in Directives(path.parent, PromptFiles()).known.items()} == whole
 
 
 def test_the_exports_in_a_label_keep_their_meaning():
@@ -144,19 +151,19 @@ def test_dormant_clients_nfsv3_hosts_and_resolved_names_are_kept():
 
 
 def test_drains_and_maintenance_mode_stay_in_force():
-    directives = Directives(THIRD / "var-lib-hactl/directives.json", PromptFiles())
+    directives = Directives(THIRD / "var-lib-hactl", PromptFiles())
     end_ms = 1798500000000
     assert [directives[drain_of(number)].in_force(end_ms) for number in (1, 2)] == [False, True]
     assert [directives[MAINTENANCE].in_force(now_ms) for now_ms in (end_ms - 1, end_ms)] == [True, False]
 
 
 def test_orders_that_hactld_finishes_by_itself_continue():
-    directives = Directives(STORED / "0.4.0/var-lib-hactl/directives.json", PromptFiles())
+    directives = Directives(STORED / "0.4.0/var-lib-hactl", PromptFiles())
     change = storage_orders.pending_orders(directives.known)["vu"]
     assert (change.edit.joins, change.edit.leaves, change.before) == (("naa.4",), "naa.2", ("naa.1", "naa.2", "naa.3"))
     assert (change.begin_by_unix_ms, change.local, change.maintenance) == (1798900000000, ("naa.4",), (1, 2))
     assert storage_orders.ordered_moves(directives.known)["vu"].epoch == 7
-    assert storage_orders.removed_volumes(directives.known) == {"gone": "v2"}
+    assert removed_volumes(directives.known) == {"gone": "v2"}
     reboot = RebootOrder.pending(directives[REBOOT], 0)
     assert (reboot.is_due("n2", "b2", 0), reboot.is_due("n1", "b1", 0)) == (True, False)
 
@@ -171,7 +178,7 @@ def test_changes_of_addresses_and_settings_and_the_counters_that_reveal_a_restor
 
 def test_local_disks_keep_their_hosts_and_devices():
     state = FOURTH / "var-lib-hactl"
-    disks = local_disks(Directives(state / "directives.json", PromptFiles()).known, {"n1": 1, "n2": 2, "n3": 3})
+    disks = local_disks(Directives(state, PromptFiles()).known, {"n1": 1, "n2": 2, "n3": 3})
     assert [(disk.node, disk.leg) for disk in disks.values()] == [("n1", True), ("n2", True), ("n3", False)]
     assert (disks[LOCAL_WWID].address, disks[LOCAL_WWID].network) == ("10.77.2.11", "10.77.2.0/24")
     note = Backing(directory=state / "disks", boot="").notes()[LOCAL_WWID]

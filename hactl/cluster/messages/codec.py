@@ -25,6 +25,7 @@ from hactl.cluster.messages.requests import (
     Rescan,
     TakeoverFinished,
 )
+from hactl.config.directives import Directive
 from nodewatch.decode import DecodeError, structure
 
 
@@ -78,6 +79,8 @@ def encode(message: Message, *, is_upgraded: bool = False) -> dict[str, Any]:
 
 def _plain(value: Any) -> Any:
     """As `dataclasses.asdict`, which copies every string of every volume and takes three times as long."""
+    if isinstance(value, Directive):
+        return value.record()
     names = getattr(type(value), "__dataclass_fields__", None)
     if names is not None:
         sent = (name for name in names if name not in _OPTIONAL or getattr(value, name) is not None)

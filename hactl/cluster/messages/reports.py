@@ -273,8 +273,7 @@ class Report(FromAnyRelease):
     """The UUIDs of started volumes whose disks it does not see (`volume/health/expected.py`). None: not known."""
     scanning: bool = False
     """It has not read all its disks yet, so `volumes` may be incomplete."""
-    directives: dict[str, Directive] | None = None
-    """None if its release has no directives."""
+    directives: dict[str, Directive] = field(default_factory=dict)
     directives_stored: bool = False
     without_state: bool = False
     """It is on standby because its node watch has lost its state, which is not an order."""
@@ -289,8 +288,8 @@ class Report(FromAnyRelease):
     """The new address for each of its local disks whose stored address it no longer has."""
     addresses: tuple[str, ...] | None = None
     """From where it may connect to local disks. None if its release does not say."""
-    ordered_luns: tuple[str, ...] | None = None
-    """The LUNs of pending orders that it can use. None if its release does not carry out such orders."""
+    ordered_luns: tuple[str, ...] = ()
+    """The LUNs of pending orders that it can use."""
     link_test: NewLinksReport | None = None
     host_boot: str = ""
     """It changes when the host reboots."""
@@ -358,8 +357,7 @@ class Assignment(FromAnyRelease):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assign(FromAnyRelease):
     """The leader's whole table. `fenced` has the state of each level of fencing (`levels.status`) for each revoked
-    node, and is only displayed. `kept_out` lists the nodes that an administrator fenced, for release 0.2.0 and earlier.
-    A leader of those releases does not send `stores_orders`.
+    node, and is only displayed.
 
     The numbers of this leader's orders begin above `base`. It is 0 unless its hactld was restarted within the term: it
     does not know what it assigned before, and nobody follows that any more who received the new base.
@@ -368,9 +366,7 @@ class Assign(FromAnyRelease):
     term: int
     base: int = 0
     volumes: dict[str, Assignment] = field(default_factory=dict)
-    kept_out: tuple[str, ...] = ()
     fenced: dict[str, dict[str, str]] = field(default_factory=dict)
-    stores_orders: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

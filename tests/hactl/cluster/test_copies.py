@@ -11,8 +11,7 @@ from hactl.cluster.members import MemberFacts
 from hactl.cluster.messages import ComparisonReport, LegTrouble, MirrorReport, Report
 from hactl.cluster.placement.commands import standing_order
 from hactl.cluster.placement.copies import copies_of, removal_blocker
-from hactl.config.directives import DISK_SUBJECT, Directive
-from hactl.config.local_disks import WWID_PREFIX, local_disks
+from hactl.config.local_disks import DISK_SUBJECT, WWID_PREFIX, SharedDisk, local_disks
 from hactl.errors import RequestRefused
 from hactl.protocol.nodes import ShareDisk
 from tests.hactl.api.examples import reported, typed_status
@@ -20,7 +19,7 @@ from tests.hactl.cluster.examples import SERVED, facts, gone, node, ordered, vol
 
 A, B, W, SPARE = (WWID_PREFIX + digit * 20 for digit in "abcd")
 DIRECTIVES = {
-    DISK_SUBJECT + wwid: Directive(on=True, host=host, address=f"192.0.2.{host}", leg=wwid != W)
+    DISK_SUBJECT + wwid: SharedDisk(host=host, address=f"192.0.2.{host}", leg=wwid != W).stored()
     for host, wwid in enumerate((A, B, W), start=1)
 }
 WITNESS_HOST = MemberFacts(alive=True, report=Report(boot="b", term=3, standby=False, directives={}, ordered_luns=()))
@@ -161,9 +160,3 @@ def test_a_disk_is_listed_from_its_order_until_its_withdrawal():
     assert after(share, directives) == (False, directives)
     changed, directives = after(ShareDisk(wwid=SPARE, on=False), directives)
     assert changed and SPARE not in local_disks(directives, {"n2": 2})
-
-
-def test_the_copy_that_an_older_release_passes_on_neither_counts_nor_wins():
-    whole = replace(DIRECTIVES[DISK_SUBJECT + A], term=3, number=1)
-    stripped = Directive(term=3, number=1, on=True)
-    assert stripped < whole and not local_disks({DISK_SUBJECT + A: stripped}, {"n1": 1})
