@@ -18,7 +18,7 @@ from pathlib import Path
 from types import SimpleNamespace as Fake
 from unittest.mock import patch
 
-from hactl.background import Background
+from hactl.background import Background, JobOwner
 from hactl.config.directive_store import Directives
 from hactl.errors import NoAnswer
 from hactl.notify import courier
@@ -28,7 +28,6 @@ from hactl.notify.settings import NotifySettings
 from hactl.notify.survey import ProblemSurvey
 from hactl.problems import Problem
 from hactl.problems.merging import Onsets
-from hactl.protocol.codec import encode
 from hactl.protocol.history import HistoryEntry
 
 from .parallel import print_counts
@@ -64,10 +63,11 @@ def problem(code, volume=None, nodes=(), **more):
 
 
 class Member:
-    """One host. Its directives and its history are on its disk, and all else is lost when hactld ends."""
+    """One host. Its directives and its history are on its disk, and all else is lost when hactld ends. A blind one
+    cannot look for problems."""
 
-    def __init__(self, model, number, is_old=False):
-        self.model, self.name, self.is_old = model, f"n{number}", is_old
+    def __init__(self, model, number, is_blind=False):
+        self.model, self.name, self.is_blind = model, f"n{number}", is_blind
         self.is_up, self.side, self.mail, self.local = True, 0, "works", {}
         self.config = Fake(me=self.name, number=number, cluster=Fake(name="sim"))
         self.clock = Fake(monotonic_s=model.now_s, unix_ms=lambda: (EPOCH_S + model.now_s() + number) * 1000)
@@ -78,11 +78,15 @@ class Member:
         self.notifier = None
 
     def start(self):
-        self.background, self.shared, self.reports = Background(), None if self.is_old else {}, {}
-        self.onsets, messenger = Onsets(), Fake(request=self.request)
-        self.notifier = Notifier(node=self, messenger=messenger, survey=ProblemSurvey(self), state=self.state)
-        if not self.is_old:
-            self.spawn(self.notifier.run())
+        self.background, self.reports, self.onsets = Background(), {}, Onsets()
+        self.jobs, survey = JobOwner(self.background, is_open=False), ProblemSurvey(self)
+        self.notifier = Notifier(node=self, router=Fake(ask=self.ask), survey=survey, state=self.state)
+        if self.is_blind:
+            survey.shared = None
+        else:
+            token = _running.set(self)
+            self.jobs.open()
+            _running.reset(token)
 
     def spawn(self, work):
         token = _running.set(self)
@@ -92,12 +96,10 @@ class Member:
     def stop(self):
         if self.notifier:
             assert not self.background.failing, self.background.failing
+            self.jobs.close()
             for task in self.background._tasks:
                 task.cancel()
         self.notifier = None
-
-    def share_problems(self, problems):
-        self.shared = problems
 
     def reachable(self):
         return [other for other in self.model.members if other.is_up and other.side == self.side]
@@ -134,12 +136,13 @@ class Member:
             missing_volumes=(),
         )
 
-    async def request(self, name, request, timeout_s):
+    async def ask(self, request):
+        name, timeout_s = request.node, request.time_limit_s()
         [other] = (member for member in self.model.members if member.name == name)
         reply = asyncio.get_running_loop().create_future()
 
         async def answer():
-            reply.set_result(encode(await other.notifier.carry_out(request)))
+            reply.set_result(await other.notifier.carry_out(request))
 
         if other in self.reachable() and other.notifier:
             other.spawn(answer())
@@ -153,9 +156,9 @@ class Member:
 
 
 class Model:
-    def __init__(self, nodes=3, old=(), settings=MAIL):
+    def __init__(self, nodes=3, blind=(), settings=MAIL):
         self.now_s, self.settings = asyncio.get_running_loop().time, settings
-        self.members = [Member(self, number, number in old) for number in range(1, nodes + 1)]
+        self.members = [Member(self, number, number in blind) for number in range(1, nodes + 1)]
         self.faults, self.election, self.failovers = {}, 0, []
         self.received, self.requests = [], []
         """The mail, and the requests to URLs, each with its time."""
@@ -185,7 +188,7 @@ class Model:
             for sender in running:
                 for receiver in running:
                     if receiver is not sender and receiver.side == sender.side:
-                        receiver.reports[sender.name] = Fake(problems=sender.shared)
+                        receiver.reports[sender.name] = Fake(problems=sender.notifier.survey.shared)
                         if receiver.directives.known != sender.directives.known:
                             receiver.directives.learn(sender.directives.known)
                         receiver.entries.update(sender.entries)
@@ -280,9 +283,9 @@ class Storm:
         for member in self.model.members:
             self.seen_s |= {found.identity: now_s for found in member.problems() if member.notifier}
         for member in self.model.members:
-            able = [each for each in member.reachable() if each.notifier and not each.is_old and each.mail == "works"]
-            for found in member.problems() if member.notifier and not member.is_old and able else ():
-                key = member.notifier.due, found.identity
+            able = [each for each in member.reachable() if each.notifier and not each.is_blind and each.mail == "works"]
+            for found in member.problems() if member.notifier and not member.is_blind and able else ():
+                key = member.jobs, found.identity
                 since[key] = self.since.get(key, now_s)
                 if round(now_s - since[key]) == MINUTE_S:
                     self.obligations.append((found.identity, since[key]))
@@ -340,7 +343,7 @@ def run_seed(seed):
         return storm.struck + Counter(messages=len(model.received), lasting=len(storm.obligations))
 
     try:
-        return play(story, nodes=nodes, old=dice.choice(((), (), (), (1,))))
+        return play(story, nodes=nodes, blind=dice.choice(((), (), (), (1,))))
     except AssertionError as error:
         raise AssertionError(f"seed {seed}: {error}") from error
 

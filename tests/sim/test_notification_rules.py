@@ -201,8 +201,8 @@ def test_what_an_order_caused_is_reported_only_if_it_lasts(rare_looks, code, aft
     play(last, nodes=1)
 
 
-@story(old=(1,))
-async def test_another_node_reports_for_an_old_leader_and_delivers_for_one_that_cannot(model):
+@story(blind=(1,))
+async def test_another_node_reports_for_a_blind_leader_and_delivers_for_one_that_cannot(model):
     model.members[1].mail = "refuses"
     await lasting(model, FULL, 30)
     assert [notice["node"] for _, notice in model.received] == ["n2"]

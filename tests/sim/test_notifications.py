@@ -6,6 +6,7 @@ import json
 import pytest
 
 from hactl.notify import courier
+from hactl.notify.driver import Notifier
 from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
 from hactl.notify.settings import NotifySettings
 from hactl.protocol.codec import encode
@@ -63,10 +64,9 @@ def test_every_node_sends_a_test_and_none_shows_the_password(cluster):
 
 
 def test_a_node_that_cannot_look_for_problems_fails_the_test(cluster):
-    node = cluster.hosts[3].daemon.node
-    node.share_problems(None)
-    node.share_problems = lambda problems: None
-    cluster.run(2000)
+    [notifier] = (each for each in cluster.hosts[3].daemon.node.features if isinstance(each, Notifier))
+    notifier.state = lambda: 1 / 0
+    cluster.until(lambda: cluster.n1.daemon.node.facts().nodes["n3"].report.problems is None)
     assert [row.node for row in cluster.call(cluster.n1, SendTestMessages()) if row.error] == ["n3"]
 
 
