@@ -144,7 +144,7 @@ class Node:
         for feature in self.features:
             feature.on_view(view)
         self.volumes.follow_gates(view)
-        if view.restore_token in (None, f"{self.boot}.{self._restores}"):
+        if view.restore_token == f"{self.boot}.{self._restores}":
             self._restoring = frozenset()
         # The lease decides, not how many nodes are reachable: with the witness's vote that need not be a majority.
         lease = view.lease_left_ms > 0 and not view.revoked
@@ -262,7 +262,7 @@ class Node:
         return levels.reservations_hold(self.volumes.seen[volume].label.risk) and not distrusted
 
     def _is_slow(self) -> bool:
-        was_relieved = (self.view.reliefs or 0) > FREE_RELIEFS
+        was_relieved = self.view.reliefs > FREE_RELIEFS
         return was_relieved or self.responsiveness.is_slow(self.clock.now_ms(), self.hang_ms)
 
     def react(self, repeat: bool = False) -> None:
