@@ -6,7 +6,7 @@ every LUN has the previous one. A label of round r > 0 therefore proves that all
 a LUN that shows less has gone back. Snapshots of all LUNs from one instant satisfy the rule.
 
 An acquisition writes rounds 0 and 1. The owner adds a round every `ROUND_EVERY_S`, and two when it stops the volume.
-Older releases ignore the round and write 0, which proves nothing.
+A label of 0.1.0 has round 0, which proves nothing.
 
 A new epoch on a mixed set, as `hactl volume stop` may write it, would erase the evidence. The restored LUNs get the
 round `RESTORED` first, and keep it until an administrator accepts the restore.

@@ -30,7 +30,7 @@ What others see between any two writes:
 
 A change is cancelled by one write of the labels. An owner that has not taken N knows that no data are there, and makes
 it `loose` at once. Any other owner names N as `leaving` and nothing as `joining`; steps 4 to 6 then move the data back
-to O and release N. Releases that cannot cancel a change read these labels, and lose no data by following them.
+to O and release N.
 
 A mirror whose LUN O is gone for good has no owner, since no node can take it whole. Then an administrator's command
 fences what is left, and does steps 1 to 3 with labels that do not name O any more. If O comes back, its label is older

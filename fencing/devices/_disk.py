@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import ClassVar
 
 from fencing.devices import _device_mapper
-from fencing.devices._nvme import NvmePort
 from fencing.devices._nvme_host import controller_state, controllers, host_id
 from fencing.devices._nvme_paths import NvmePaths
 from fencing.devices._scsi_paths import BlockPaths, one_command_at_a_time, path_names, state_of
@@ -296,11 +295,6 @@ def _open_paths(path: str, wwid: str) -> ReservationPort:
     if len(path_names(wwid)) > 1:
         return MultipathPort(path, BlockPaths(wwid, head=False, data=name), mapped=False)
     return SgPort(path, only_path=True)
-
-
-def open_port(device: str) -> ReservationPort:
-    """The way to a whole disk's reservations: NVMe passthrough or SG_IO. OSError if it cannot be opened."""
-    return NvmePort(device) if is_nvme(device) else SgPort(device)
 
 
 def is_nvme(device: str) -> bool:

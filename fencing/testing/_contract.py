@@ -18,7 +18,9 @@ from contextlib import closing
 from dataclasses import asdict
 
 from fencing.devices._device_mapper import attribute
-from fencing.devices._disk import RawDisk, block_name, is_nvme, open_port, wwid
+from fencing.devices._disk import RawDisk, block_name, is_nvme, wwid
+from fencing.devices._nvme import NvmePort
+from fencing.devices._sgutils import SgPort
 from fencing.errors import FencingError
 from fencing.testing.contract import (
     CASES,
@@ -43,7 +45,7 @@ def real_rig(devices: Sequence[str]) -> Rig:
     if len(devices) != 3 or len({wwid(device) for device in devices}) != 1:
         raise ValueError("three devices of one WWID are needed")
     return Rig(
-        ports=[open_port(device) for device in devices],
+        ports=[NvmePort(device) if is_nvme(device) else SgPort(device) for device in devices],
         may_write=lambda nexus: may_write(devices[nexus], nexus),
         nvme=is_nvme(devices[0]),
         tgt=attribute(block_name(devices[0]), "device/vendor") == TGT_VENDOR,

@@ -81,7 +81,7 @@ class Inventory:
         """Must be called for every view of node watch."""
         opened, before = self.node.gate.note(), self._view or view
         self._view = view
-        silent = set(view.disks_silent or ()).difference(before.disks_silent or ())
+        silent = set(view.disks_silent).difference(before.disks_silent)
         overdue = (name for name, node in before.nodes.items() if node.state == "overdue")
         returned = any(name in view.nodes and view.nodes[name].state == "alive" for name in overdue)
         for runtime in self.running():

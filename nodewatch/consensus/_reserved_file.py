@@ -2,7 +2,7 @@
 
 Each file has a spare beside it, and both are padded with blanks to a whole block. A write overwrites the spare, flushes
 it, and exchanges the two names. A torn write can therefore damage only the spare, which is never read. The file itself
-is always complete and current, so a release that knows no spare can read and replace it.
+is always complete and current.
 
 A copy-on-write file system allocates for every write, and one without RENAME_EXCHANGE needs a new spare each time.
 Writes are still atomic there, but they can fail when it is full. All functions raise OSError.

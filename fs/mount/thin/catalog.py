@@ -25,8 +25,8 @@ RESTORE, REMOVE = "restore", "remove"
 _MARKER = re.compile(rb"HACTL-THIN 1 ([0-9]{1,19})\n")
 BALLAST = (1 << 24) - 1
 FILLERS = (BALLAST, BALLAST - 1, BALLAST - 2)
-"""The ballast and the two cushions of `space/rules.py`. These thin devices are always `unlisted`, so a release that
-does not know them deletes them."""
+"""The ballast and the two cushions of `space/rules.py`. These thin devices are always `unlisted`, so 0.5.0, which
+does not know the cushions, deletes them."""
 
 
 def marker(layout: PoolLayout) -> bytes:
