@@ -14,7 +14,7 @@ from hactl.cluster.placement.pause import RETURN_MS
 
 from .cluster import Cluster, seams
 from .host import Host
-from .outages import complaints
+from .outages import complaints, status_on
 from .test_hangs import machine, revoked, server
 from .world import Violation, World
 
@@ -86,7 +86,7 @@ def test_the_status_says_that_no_node_reaches_the_storage() -> None:
     with running(queue_s=120) as cluster:
         cut(*cluster.hosts.values())
         run(cluster, 7000)
-        [line] = [line for line in complaints(server(cluster)) if "no node reaches its storage" in line]
+        [line] = [line for line in status_on(server(cluster)).volumes[0].problems if "reaches its storage" in line]
         assert "lost permanently, see docs/manual/luns.md" in line
 
 
