@@ -4,8 +4,6 @@ from contextlib import nullcontext
 
 import pytest
 
-from hactl.cluster.members import MemberReports
-
 from .test_hangs import server
 from .test_storage import run, running
 from .world import Violation
@@ -46,8 +44,8 @@ def heartbeats_lost(cluster, primary):
 
 @pytest.fixture
 def without_successors(monkeypatch):
-    """As beside a node of an older release, a node stops serving whenever its hactld is silent."""
-    monkeypatch.setattr(MemberReports, "all_relieve", lambda members, nodes: False)
+    """As on storage that cannot fence, a node stops serving whenever its hactld is silent."""
+    monkeypatch.setattr("hactl.daemon.keepalive.Keepalive._awaits_successor", lambda keepalive: False)
 
 
 def outage(cluster, fault):

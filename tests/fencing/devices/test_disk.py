@@ -108,7 +108,7 @@ def test_a_label_on_a_disk_that_became_another_is_not_touched(disk: Path, label:
 def test_a_label_that_is_too_long_is_not_written(disk: Path, label: Callable[..., Label]) -> None:
     labels = DiskLabels(str(disk), "naa.1")
     with pytest.raises(LabelError, match="but only"):
-        labels.write(replace(label("naa.1"), clients=("10.0.0.0/8",) * 1000), 0)
+        labels.write(replace(label("naa.1"), clients=("10.0.0.0/8",) * 2000), 0)
     assert not any(disk.read_bytes())
 
 
