@@ -37,7 +37,7 @@ from fs.mount.mirror._array import TOP, MdArray, admit_first_writes
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._bitmaps import BITMAP_AT, flush
 from fs.mount.mirror._copier import Copier
-from fs.mount.mirror._layers import remove_mapped
+from fs.mount.mirror._layers import is_intact, remove_mapped
 from fs.mount.mirror._reader import LegReader
 from fs.mount.mirror._scrub import cancel_scrub
 from fs.mount.mirror._shield import Shield
@@ -180,7 +180,7 @@ class MirrorDevice:
             return None
         if guard[2] == "error":
             return LegCondition.CUT
-        if " AA " not in guard[2] or "faulty" in self._state(wwid):
+        if not is_intact(guard) or "faulty" in self._state(wwid):
             return LegCondition.FAILED
         return LegCondition.SYNCED if wwid in self.copier.synced else LegCondition.WORKING
 
@@ -200,7 +200,7 @@ class MirrorDevice:
 
     def errors(self, wwid: str) -> str | None:
         """Returns which kind of I/O has failed on a leg that is not cut yet."""
-        if (guard := self._layers.guard(wwid)) and guard[2] and " AA " not in guard[2]:
+        if (guard := self._layers.guard(wwid)) and guard[2] and not is_intact(guard):
             return "write errors"
         return "read errors" if "faulty" in self._state(wwid) else None
 
@@ -254,7 +254,7 @@ class MirrorDevice:
     def pass_flushes(self, wwid: str, disk: str) -> None:
         """Reloads a leg whose disk has gained a write cache: device-mapper looks at that only when it loads a table."""
         guard = self._layers.guard(wwid)
-        layers = (guard[0], self._layers.leg(wwid)) if guard and " AA " in guard[2] else ()
+        layers = (guard[0], self._layers.leg(wwid)) if guard and is_intact(guard) else ()
         if not all(map(has_write_cache, layers)) and has_write_cache(disk):
             with self._array.changing, self._array.suspended():
                 flush(self._layers.reload(wwid, disk))

@@ -110,8 +110,7 @@ class LegLayers:
     def reload(self, wwid: str, disk: str) -> str:
         """A new table would make a guard forget that its leg has failed or was cut."""
         with self._cutting:
-            guard = self.guard(wwid)
-            if guard is None or " AA " not in guard[2]:
+            if not is_intact(self.guard(wwid)):
                 raise OSError(errno.EIO, "the leg has failed", disk)
             reloaded = self._make_guard(wwid, disk, _dm.load)
         return self._cover_guard(wwid, disk, reloaded, _dm.load)  # This waits for a write that the guard holds.
@@ -153,6 +152,11 @@ class LegLayers:
 @cache
 def _digest(wwid: str) -> str:
     return hashlib.sha256(wwid.encode()).hexdigest()[:12]
+
+
+def is_intact(status: tuple[str, int, str] | None) -> bool:
+    """Returns whether a dm-mirror with this `_dm.status` is active, and has had no failed write."""
+    return status is not None and " AA " in status[2]
 
 
 def region_sectors(sectors: int) -> int:

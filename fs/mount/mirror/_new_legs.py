@@ -11,7 +11,7 @@ from fs.errors import Tolerated
 from fs.kernel._libc import Descriptor
 from fs.mount import _dm
 from fs.mount.mirror._bitmaps import write_direct
-from fs.mount.mirror._layers import region_sectors, remove_mapped
+from fs.mount.mirror._layers import is_intact, region_sectors, remove_mapped
 from fs.mount.mirror.model import BITMAP_BYTES, Bitmap
 
 
@@ -27,7 +27,7 @@ def both_legs(disks: Sequence[str], data_bytes: int, *, records_at: int, data_at
             _dm.remove(name, deferred=True)
             yield device
             os.fsync(descriptor)
-            if " AA " not in (_dm.status(name) or ("", 0, ""))[2]:
+            if not is_intact(_dm.status(name)):
                 raise OSError(errno.EIO, f"a write to {' or '.join(disks)} has failed")
     finally:
         with Tolerated(errno.ENXIO):

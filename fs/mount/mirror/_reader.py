@@ -20,6 +20,7 @@ from typing import TypeVar
 from fs.kernel._libc import Descriptor
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import write_direct
+from fs.mount.mirror._layers import is_intact
 from fs.mount.mirror.model import BLOCK_BYTES, BlockState, Extent, SourceRead
 
 T = TypeVar("T")
@@ -233,7 +234,7 @@ class LegReader:
     def _paused(self, wwids: Iterable[str]) -> Iterator[None]:
         with self._array.suspended():
             # The suspension may have waited for a leg to be dropped. That one can still be read, but has missed writes.
-            if not all(" AA " in (self._array.layers.guard(wwid) or ("", 0, ""))[2] for wwid in wwids):
+            if not all(is_intact(self._array.layers.guard(wwid)) for wwid in wwids):
                 raise OSError(errno.EIO, "a leg has been dropped")
             yield
 

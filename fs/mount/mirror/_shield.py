@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from fs.mount import _dm
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import flush
-from fs.mount.mirror._layers import remove_mapped
+from fs.mount.mirror._layers import is_intact, remove_mapped
 
 
 @dataclass(slots=True)
@@ -43,8 +43,8 @@ class Shield:
     def has_failed(self) -> bool:
         """A shield that is suspended is either being created, or its cut was interrupted."""
         with self._array.unless_changing() as is_still:
-            _, sectors, state = _dm.status(self._name) or ("", 0, "")
-        return " AA " not in state and bool(state or (is_still and sectors))
+            _, sectors, state = found = _dm.status(self._name) or ("", 0, "")
+        return not is_intact(found) and bool(state or (is_still and sectors))
 
     def cut(self) -> None:
         """Fails all writes, also those that it holds. That waits for md, which may wait for the calling thread."""
