@@ -7,6 +7,7 @@ import pytest
 from hwlab.cluster.faults import inject
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import serve, status, wait_until
+from hwlab.errors import LabError
 from hwlab.image.package import PREVIOUS_VERSION, ensure_package, ensure_previous
 from hwlab.machines.topology import LAN, SAN, HostRole
 from tests.lab.labs import WritingClient, assert_all_there, assert_valid, fresh_lab, server
@@ -23,6 +24,7 @@ mkdir -p --mode=700 /etc/hactl/backup; cd /etc/hactl/backup; echo s3cret >v1.pas
 printf '%s\n' RESTIC_REPOSITORY=sftp:root@$1:/root/backup RESTIC_PASSWORD_FILE=$PWD/v1.password >v1
 systemctl enable --now hactl-backup@v1.timer
 """
+CHECK = ["hactl", "upgrade", "--check"]
 WAIT_S = 240
 
 
@@ -82,10 +84,18 @@ class Site:
         return [node for node in self.nodes if ensure_package(print).version in node.sh("dpkg-query --show hactl")]
 
     def settle(self):
-        for node in self.nodes:
-            script = "until hactl upgrade --check && hactl status --check; do sleep 2; done >/dev/null 2>&1"
-            done = node.command.run(["timeout", str(WAIT_S), "sh", "-c", script], timeout_s=WAIT_S + 60, check=False)
-            assert done.status == 0, node.sh("hactl upgrade --check 2>&1; hactl status 2>&1; true", timeout_s=WAIT_S)
+        """Waits until every node is ready for the next installation, and reports only the drain."""
+
+        def is_settled(node):
+            codes = [each["code"] for each in status([node]).get("problem_details", ())]
+            return codes == ["node-drained"] and not node.command.run(CHECK, timeout_s=WAIT_S, check=False).status
+
+        try:
+            wait_until(lambda: all(map(is_settled, self.nodes)), "the cluster to settle", WAIT_S, 2)
+        except LabError:
+            for node in self.nodes:
+                print(node.sh("hactl upgrade --check 2>&1; hactl status 2>&1", timeout_s=WAIT_S, check=False))
+            raise
 
     def lead(self, wanted):
         """The able node with the lowest number wins an election, so the other server is restarted if it leads."""
