@@ -51,21 +51,6 @@ Message = (
 _REQUIRED = {"Report": {"base", "unfit", "volumes"}, "Assign": {"base", "volumes", "fenced"}}
 """Every release sends these fields, and their defaults would be a statement. Other fields with a default may be
 missing."""
-_OPTIONAL = frozenset(
-    {
-        "legs",
-        "disk_devices",
-        "lost_disks",
-        "disk_addresses",
-        "ordered",
-        "link_test",
-        "snapshot_schedule",
-        "protect_days",
-        "pool",
-        "backups",
-    }
-)
-"""These fields are omitted where they do not apply."""
 _KINDS: dict[str, type[Message]] = {kind.__name__: kind for kind in get_args(Message)}
 
 
@@ -78,13 +63,13 @@ def encode(message: Message, *, is_upgraded: bool = False) -> dict[str, Any]:
 
 
 def _plain(value: Any) -> Any:
-    """As `dataclasses.asdict`, which copies every string of every volume and takes three times as long."""
+    """As `dataclasses.asdict`, which copies every string of every volume and takes three times as long. It omits
+    each optional field that is None."""
     if isinstance(value, Directive):
         return value.record()
-    names = getattr(type(value), "__dataclass_fields__", None)
-    if names is not None:
-        sent = (name for name in names if name not in _OPTIONAL or getattr(value, name) is not None)
-        return {name: _plain(getattr(value, name)) for name in sent}
+    if (fields := getattr(type(value), "__dataclass_fields__", None)) is not None:
+        parts = ((name, getattr(value, name), field.default) for name, field in fields.items())
+        return {name: _plain(part) for name, part, default in parts if part is not None or default is not None}
     if isinstance(value, dict):
         return {key: _plain(each) for key, each in value.items()}
     return tuple(map(_plain, value)) if isinstance(value, tuple) else value
