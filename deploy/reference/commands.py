@@ -17,7 +17,6 @@ import click
 
 from deploy.reference.text import code, document, sentence, table, wrap
 from hactl.clerk.main import main as clerk
-from hactl.cli.main import COMMANDS, load_command
 from hactl.cli.main import main as hactl
 from hactl.monitor import probe
 from hwlab.cli import cli as hwlab
@@ -30,8 +29,6 @@ the options of [`hactl-probe`](#hactl-probe). Every command also accepts `--help
 
 
 def _subcommands(command: click.Command) -> dict[str, click.Command]:
-    if command is hactl:
-        return {name: load_command(name) for name in sorted(COMMANDS)}
     found = command.commands if isinstance(command, click.Group) else {}
     return {name: found[name] for name in sorted(found) if not found[name].hidden}
 

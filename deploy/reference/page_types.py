@@ -10,7 +10,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 from deploy.reference.json_fields import ADDED_FIELDS
 from hactl.backup.commands import BackupRow
 from hactl.cli.changes import ChangeResult
-from hactl.cli.volume.exports import ExportRow
+from hactl.cli.volume.export_list import ExportRow
 from hactl.notify.requests import DeliveryRow
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.status import WatchedStatus

@@ -35,16 +35,8 @@ from hactl.protocol.handling import handler
 from hactl.protocol.history import ClusterEvent, GetEvents, GetHistory, HistoryEntry
 from hactl.protocol.luns import EndOrders
 from hactl.protocol.metrics import GetMetrics, NodeMetrics
-from hactl.protocol.nodes import (
-    DrainNode,
-    ForceWitness,
-    GetNodes,
-    GetOtherReleases,
-    NodeDetail,
-    ResumeNode,
-    StartWithout,
-    StopNode,
-)
+from hactl.protocol.node_details import GetNodes, NodeDetail
+from hactl.protocol.nodes import DrainNode, ForceWitness, GetOtherReleases, ResumeNode, StartWithout, StopNode
 from hactl.protocol.status import ClusterStatus, GetStatus, WatchedStatus, WatchStatus
 from hactl.protocol.volumes import (
     GetKeys,

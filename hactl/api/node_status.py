@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from hactl.protocol.codec import convert
-from hactl.protocol.nodes import LinkDetail, NodeDetail, RevocationDetail, WitnessUse
+from hactl.protocol.node_details import LinkDetail, NodeDetail, RevocationDetail, WitnessUse
 from hactl.protocol.status import MemberStatus, VolumeStatus
 from nodewatch.ipc.view import NodeView, View
 

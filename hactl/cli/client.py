@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from typing import NoReturn, Protocol, TypeVar
+from collections import UserDict
+from collections.abc import Callable, Mapping, Sequence
+from importlib import import_module
+from inspect import cleandoc
+from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 import click
 
@@ -23,8 +26,30 @@ class HasName(Protocol):
 N = TypeVar("N", bound=HasName)
 
 
+class _Subcommands(UserDict[str, Any]):
+    """An entry is a command, or the name of the module that has it."""
+
+    def __getitem__(self, name: str) -> click.Command:
+        command = self.data[name]
+        if isinstance(command, str):
+            found = vars(import_module(command)).values()
+            (command,) = (each for each in found if isinstance(each, click.Command) and each.name == name)
+        # click would otherwise truncate the summary in lists and man pages, and click 8.1 would keep the indentation.
+        command.help = cleandoc(command.help or "")
+        command.short_help = command.help.partition("\n")[0]
+        return cast(click.Command, command)
+
+
 class CommandGroup(click.Group):
-    """Suggests the nearest command after a typing mistake, which click 8.1 does not do."""
+    """Suggests the nearest command after a typing mistake, which click 8.1 does not do.
+
+    `modules` has the names of further subcommands, by their module. Such a module is imported only when one of them is
+    used, because importing all that changes a volume takes five times as long as `hactl status`."""
+
+    def __init__(self, *args: Any, modules: Mapping[str, str] | None = None, **settings: Any) -> None:
+        super().__init__(*args, **settings)
+        elsewhere = {name: module for module, names in (modules or {}).items() for name in names.split()}
+        self.commands = _Subcommands({**self.commands, **elsewhere})
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -36,8 +61,7 @@ class CommandGroup(click.Group):
     def refuse_unknown(self, ctx: click.Context, name: str) -> NoReturn:
         from difflib import get_close_matches
 
-        visible = [each for each in self.list_commands(ctx) if not getattr(self.commands.get(each), "hidden", False)]
-        nearest = get_close_matches(name.lower(), visible, n=1)
+        nearest = [each for each in get_close_matches(name.lower(), self.commands) if not self.commands[each].hidden]
         hint = f" Did you mean `{ctx.command_path} {nearest[0]}`?" if nearest else ""
         ctx.fail(f"No such command {name!r}.{hint}")
 

@@ -1,4 +1,4 @@
-"""`hactl node` and `hactl key`: the nodes of the cluster and its key, and changes of both while it serves."""
+"""The subcommands of `hactl node` and `hactl key` that change the members and the key of a running cluster."""
 
 from __future__ import annotations
 
@@ -15,10 +15,8 @@ from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, named
 from hactl.cli.hosts import reinstall
-from hactl.cli.hosts.addresses import node_set_address
 from hactl.cli.hosts.over_ssh import Remote
 from hactl.cli.hosts.reconfigure import ConfigChanged, change_members
-from hactl.cli.maintenance import node_confirm_off, node_drain, node_resume
 from hactl.cli.options import NODE, config_option, confirm, json_option, timeout_option, yes_option
 from hactl.cluster.config_changes.requests import addition
 from hactl.config.editable import as_json
@@ -26,49 +24,12 @@ from hactl.config.files import ConfigFile, changed, for_node
 from hactl.config.settings import Paths, load, read_cluster, read_text
 from hactl.errors import RequestRefused
 from hactl.protocol.client import call
-from hactl.protocol.nodes import (
-    AddNode,
-    ConfigRequest,
-    GetNodes,
-    RemoveNode,
-    RotateKey,
-    StartWithout,
-)
-from hactl.protocol.status import GetStatus, NodeStanding, votes_problem
+from hactl.protocol.nodes import AddNode, ConfigRequest, RemoveNode, RotateKey, StartWithout
+from hactl.protocol.status import GetStatus, NodeStanding
 from nodewatch.config.cluster import BUILTIN
 
 
-@click.group(
-    cls=CommandGroup, commands=[node_drain, node_resume, node_confirm_off, reinstall.node_reinstall, node_set_address]
-)
-def node() -> None:
-    """List, add, remove and drain nodes."""
-
-
-@node.command("list")
-@json_option
-def node_list(json_wanted: bool) -> None:
-    """List the nodes and whether they can take over volumes."""
-    state = call(GetStatus())
-    each = state.nodes
-    lines = [f"\n  {one.name}: {render.drained(line)}" for one in each for line in (*one.reasons, one.evidence)]
-    if state.non_voters:
-        lines.append(f"\n  voters: {', '.join(one.name for one in each if one.name not in state.non_voters)}")
-    if problem := votes_problem(state):
-        lines.append(f"\n  {problem}")
-    render.show(each, render.nodes(state, details=True) + "".join(lines), json_wanted)
-
-
-@node.command("show")
-@click.argument("name", type=NODE)
-@json_option
-def node_show(name: str, json_wanted: bool) -> None:
-    """Show the state and heartbeat links of one node."""
-    one = named("node", name, call(GetNodes()))
-    render.show(one, render.node(one), json_wanted)
-
-
-@node.command("start-without")
+@click.command("start-without")
 @click.argument("names", metavar="NODE...", type=NODE, nargs=-1, required=True)
 @yes_option
 @changing
@@ -106,7 +67,7 @@ _address = click.option(
 )
 
 
-@node.command("add")
+@click.command("add")
 @click.argument("name")
 @_number
 @_address
@@ -168,7 +129,7 @@ def node_add(
     _show(result, json_wanted)
 
 
-@node.command("remove")
+@click.command("remove")
 @click.argument("name", type=NODE)
 @click.option("--ssh", is_flag=True, help="First move its volumes away and disable its daemons, over ssh as root.")
 @_force
@@ -194,7 +155,7 @@ def node_remove(name: str, ssh: bool, force: bool, timeout_s: float, json_wanted
     _show(result, json_wanted)
 
 
-@node.command("replace")
+@click.command("replace")
 @click.argument("old", type=NODE)
 @click.argument("new")
 @_number

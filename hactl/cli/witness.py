@@ -1,4 +1,4 @@
-"""`hactl witness`: LUNs that together have one vote, so that one half of an even cluster can go on."""
+"""`hactl witness add` and `force`."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ from pathlib import Path
 
 import click
 
-from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
-from hactl.cli.client import CommandGroup, Exit, fail
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
-from hactl.cli.options import DISK, config_option, confirm, json_option, say, yes_option
+from hactl.cli.options import DISK, config_option, confirm, say, yes_option
 from hactl.config.settings import load
 from hactl.protocol.client import SOCKET, call
 from hactl.protocol.nodes import ForceWitness
@@ -25,25 +23,7 @@ still prevents two nodes from writing to a disk. But if an unreachable node is s
 data for several seconds. Make sure that every unreachable node is powered off."""
 
 
-@click.group(cls=CommandGroup)
-def witness() -> None:
-    """Manage the quorum witness.
-
-    The quorum witness is a set of LUNs that has one vote. It breaks the tie when half of the nodes fail.
-    """
-
-
-@witness.command("show")
-@json_option
-def witness_show(json_wanted: bool) -> None:
-    """Show the state of each LUN of the quorum witness."""
-    shown = call(GetStatus()).witness
-    if not shown:
-        fail("no quorum witness is configured: see docs/manual/two-nodes.md", Exit.USAGE)
-    render.show(shown, render.witness(shown), json_wanted)
-
-
-@witness.command("add")
+@click.command("add")
 @click.argument("device", type=DISK)
 @click.option("--force", is_flag=True, help="Overwrite a disk that is not empty. ALL DATA ON IT IS LOST.")
 @config_option
@@ -74,7 +54,7 @@ def witness_add(device: str, force: bool, config: Path) -> None:
         call(RescanDisks())
 
 
-@witness.command("force")
+@click.command("force")
 @yes_option
 @changing
 def witness_force(yes: bool) -> None:

@@ -32,7 +32,7 @@ from hactl.doctor.rules import OPTIONAL_MODULES, PARSER_ID, DiskFacts, HostFacts
 from hactl.errors import HaError
 from hactl.local_disks import _initiator, _target
 from hactl.protocol.client import call
-from hactl.protocol.nodes import GetNodes
+from hactl.protocol.node_details import GetNodes
 from hactl.volume.storage.io_timeouts import FOREVER_S, queueing_s
 from hactl.volume.storage.kinds import kind_of
 from hactl.volume.storage.sets import adopted_luns, is_backing

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import re
-import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain
@@ -326,10 +325,3 @@ def without_address(name: str, present: str, address: str) -> str:
     if len(left) == len(both) or not left:
         raise InvalidSetting(f"{address} is not one of two addresses of volume {name}: it has {' and '.join(both)}")
     return ",".join(left)
-
-
-def mount_command(address: str, path: str = "/", versions: Collection[str] = DEFAULT_VERSIONS) -> str:
-    """Returns the command that mounts an export on a client, quoted for a shell. Empty `versions` mean the default."""
-    ip, version = interfaces(address)[0].ip, max(versions or DEFAULT_VERSIONS)
-    source = shlex.quote(f"[{ip}]:{path}" if ip.version == 6 else f"{ip}:{path}")
-    return f"mount -t {'nfs' if version == '3' else 'nfs4'} -o vers={version},hard {source} /mnt"

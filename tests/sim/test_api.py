@@ -8,7 +8,7 @@ import json
 import pytest
 
 from hactl.protocol.codec import encode
-from hactl.protocol.nodes import GetNodes
+from hactl.protocol.node_details import GetNodes
 from hactl.protocol.status import GetStatus
 
 from .cluster import Cluster, seams

@@ -1,4 +1,4 @@
-"""`hactl volume`: where each volume is served, and planned changes of that."""
+"""`hactl volume move`, `set` and `rename`."""
 
 from __future__ import annotations
 
@@ -12,14 +12,13 @@ import click
 
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
-from hactl.cli.client import Exit, fail, named, progress, wait_until
+from hactl.cli.client import Exit, fail, progress, wait_until
 from hactl.cli.options import (
     NODE,
     VOLUME,
     SettingOptions,
     clients_option,
     config_option,
-    json_option,
     load_options,
     probe_option,
     say,
@@ -31,7 +30,7 @@ from hactl.cli.options import (
 )
 from hactl.cli.volume.create import checked_address, servers_of
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
-from hactl.cli.volume.show import describe
+from hactl.cli.volume.show import look
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.local_disks.commands.privacy import require_private_settings
@@ -67,23 +66,6 @@ STEPS: Mapping[str, str] = {
 }
 ENABLED_UNITS = Path("/etc/systemd/system")
 _timeout = timeout_option()
-
-
-@click.command("list")
-@json_option
-def volume_list(json_wanted: bool) -> None:
-    """List the volumes with their primaries and next nodes."""
-    each = call(GetStatus()).volumes
-    render.show(each, render.volumes(each), json_wanted)
-
-
-@click.command("show")
-@click.argument("name", type=VOLUME)
-@json_option
-def volume_show(name: str, json_wanted: bool) -> None:
-    """Show all settings and the state of one volume."""
-    one = look(name)[1]
-    render.show(one, describe(one), json_wanted)
 
 
 @click.command("move")
@@ -337,12 +319,6 @@ def able_server(volume: VolumeStatus) -> str:
 
 def set_volume(server: str, change: ChangeRequest) -> Mapping[str, object]:
     return call(SetVolume(node=server, change=to_json(change)))
-
-
-def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
-    """The whole cluster, and this volume."""
-    state = call(GetStatus())
-    return state, named("volume", name, state.volumes)
 
 
 def whereabouts(volume: VolumeStatus) -> str:

@@ -32,6 +32,7 @@ from hactl.cli.options import (
     warn,
     whole_seconds,
 )
+from hactl.cli.volume.export_list import mount_command
 from hactl.cli.volume.handles import first_generation
 from hactl.config.settings import load
 from hactl.local_disks.commands import local
@@ -189,7 +190,7 @@ def volume_add(
     call(RescanDisks(volume=name, after="volume add"))
     click.echo(f"volume {name} is ready on {', '.join(names)}, epoch {label.epoch}; it will be served in a moment")
     if new.clients:
-        click.echo(f"on a client: {settings.mount_command(new.address, versions=new.nfs_versions)}")
+        click.echo(f"on a client: {mount_command(new.address, versions=new.nfs_versions)}")
 
 
 def local_mirror(

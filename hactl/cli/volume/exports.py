@@ -1,9 +1,9 @@
-"""`hactl export`: the exported directories of a volume. Changes take effect without a move."""
+"""The subcommands of `hactl export` that change the exports. That takes effect without a move."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import NotRequired, TypedDict, TypeVar, Unpack
 
@@ -12,44 +12,23 @@ import click
 from fs.rules import effects, syntax
 from fs.rules.access import Access, chosen
 from fs.rules.table import Export, ExportTable
-from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
-from hactl.cli.client import CommandGroup, Exit, fail, named, wait_until
-from hactl.cli.options import VOLUME, config_option, json_option, xfs_risk_option
-from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, look, set_volume
+from hactl.cli.client import Exit, fail, wait_until
+from hactl.cli.options import VOLUME, config_option, xfs_risk_option
+from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, set_volume
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
+from hactl.cli.volume.show import look
 from hactl.cli.volume.stopped import NOT_SERVED
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeSettings
-from hactl.protocol.client import call
-from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
-from hactl.volume.settings import InvalidSetting, exports_digest, mount_command
+from hactl.protocol.status import ClusterStatus, VolumeStatus
+from hactl.volume.settings import InvalidSetting, exports_digest
 
 F = TypeVar("F", bound=Callable[..., None])
 FILE_BYTES_MAX = 1 << 20
 ATTEMPTS = 5
 """A change is derived again if another one came in between."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ExportedTo:
-    client: str
-    options: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ExportRow:
-    volume: str
-    path: str
-    directory: str | None
-    fsid: str | None
-    inherit: bool
-    quota_bytes: int | None
-    snapshots: str
-    clients: tuple[ExportedTo, ...]
-    line: str
-    mount_command: str
 
 
 class ChangeOptions(TypedDict):
@@ -66,15 +45,6 @@ class ExportOptions(ChangeOptions):
     fsid: str | None
     quota: str | None
     snapshots: str | None
-
-
-@click.group(cls=CommandGroup)
-def export() -> None:
-    """Manage the exported directories of volumes.
-
-    A change takes effect at once and moves no volume. Clients are written as in exports(5), where a client without
-    options may only read. See /usr/share/doc/hactl/manual/exports.md.
-    """
 
 
 def _of_volume(command: F) -> F:
@@ -108,41 +78,7 @@ def _describing(command: F) -> F:
     return command
 
 
-@export.command("list")
-@click.argument("volume", type=VOLUME, required=False)
-@json_option
-def export_list(volume: str | None, json_wanted: bool) -> None:
-    """List the exports of one volume or of all volumes.
-
-    The output for one volume is a file that `hactl export import` accepts.
-
-    Example: hactl export list v1
-    """
-    volumes = call(GetStatus()).volumes
-    rows, lines = [], []
-    for each in volumes if volume is None else [named("volume", volume, volumes)]:
-        found = [_row(each, one) for one in syntax.table_of(each.clients, each.exports).exports]
-        rows += found
-        lines += [f"# volume {each.name} at {each.address}", *(row.line for row in found)]
-    render.show(rows, "\n".join(lines), json_wanted)
-
-
-def _row(volume: VolumeStatus, one: Export) -> ExportRow:
-    return ExportRow(
-        volume=volume.name,
-        path=one.path,
-        directory=one.directory,
-        fsid=one.fsid or None,
-        inherit=one.inherit,
-        quota_bytes=one.quota or None,
-        snapshots=one.snapshots,
-        clients=tuple(ExportedTo(client=rule.client, options=rule.spelled_out) for rule in one.access),
-        line=syntax.line_of(one),
-        mount_command=mount_command(volume.address, one.path, volume.nfs_versions) if volume.address else "",
-    )
-
-
-@export.command("add")
+@click.command("add")
 @_of_volume
 @_describing
 @changing
@@ -168,7 +104,7 @@ def export_add(volume: str, path: str, **options: Unpack[ExportOptions]) -> None
     _change(volume, edit, options)
 
 
-@export.command("set")
+@click.command("set")
 @_of_volume
 @_describing
 @changing
@@ -219,7 +155,7 @@ def _present(table: ExportTable, path: str) -> Export:
     return found
 
 
-@export.command("remove")
+@click.command("remove")
 @_of_volume
 @click.argument("path")
 @click.argument("clients", nargs=-1, metavar="[CLIENT]...")
@@ -257,7 +193,7 @@ def _same_client(one: Access, other: Access) -> bool:
     return (one.network or one.client) == (other.network or other.client)
 
 
-@export.command("import")
+@click.command("import")
 @_of_volume
 @click.argument("file", type=click.Path(allow_dash=True))
 @click.option("--mount-point", metavar="PATH", help="Where the server that had FILE mounted the volume's file system.")

@@ -1,15 +1,51 @@
-"""The text of `hactl volume show`: one field of the JSON on each line, with its nested objects in words."""
+"""`hactl volume list` and `show`. The latter has one field of the JSON on each line, with nested objects in words."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 
+import click
+
 from fs.rules.access import as_chosen
 from hactl.cli import render
-from hactl.cli.client import harmless
+from hactl.cli.client import harmless, named
+from hactl.cli.options import VOLUME, json_option
+from hactl.protocol.client import call
 from hactl.protocol.codec import encode
-from hactl.protocol.status import ComparisonStatus, CopyStatus, LunChangeStatus, NfsStatus, SpaceStatus, VolumeStatus
+from hactl.protocol.status import (
+    ClusterStatus,
+    ComparisonStatus,
+    CopyStatus,
+    GetStatus,
+    LunChangeStatus,
+    NfsStatus,
+    SpaceStatus,
+    VolumeStatus,
+)
+
+
+@click.command("list")
+@json_option
+def volume_list(json_wanted: bool) -> None:
+    """List the volumes with their primaries and next nodes."""
+    each = call(GetStatus()).volumes
+    render.show(each, render.volumes(each), json_wanted)
+
+
+@click.command("show")
+@click.argument("name", type=VOLUME)
+@json_option
+def volume_show(name: str, json_wanted: bool) -> None:
+    """Show all settings and the state of one volume."""
+    one = look(name)[1]
+    render.show(one, describe(one), json_wanted)
+
+
+def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
+    """The whole cluster, and this volume."""
+    state = call(GetStatus())
+    return state, named("volume", name, state.volumes)
 
 
 def describe(volume: VolumeStatus) -> str:

@@ -7,8 +7,9 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, harmless, wait_until
 from hactl.cli.options import VOLUME, confirm, timeout_option, yes_option
-from hactl.cli.volume.change import NO_STALL, able_server, look, set_volume
+from hactl.cli.volume.change import NO_STALL, able_server, set_volume
 from hactl.cli.volume.plan import Plan, plan_option
+from hactl.cli.volume.show import look
 from hactl.local_disks.commands.local import disk_of
 from hactl.protocol.changes import RetryLeg, ZeroBlocks
 from hactl.protocol.status import LegAction, SickLeg, VolumeStatus

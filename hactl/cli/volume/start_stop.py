@@ -11,8 +11,9 @@ import click
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import VOLUME, config_option, timeout_option
-from hactl.cli.volume.change import READ_BACK_S, able_server, look, set_volume, wait_for_volume, whereabouts
+from hactl.cli.volume.change import READ_BACK_S, able_server, set_volume, wait_for_volume, whereabouts
 from hactl.cli.volume.plan import Plan, plan_option, planned_move, warn_of_deleted_files
+from hactl.cli.volume.show import look
 from hactl.cli.volume.stopped import find_stopped, stop_state
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings

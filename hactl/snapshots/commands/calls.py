@@ -11,8 +11,7 @@ import click
 
 from hactl.cli.client import Exit, fail, named
 from hactl.cli.options import confirm
-from hactl.cli.volume.change import is_stopped, look
-from hactl.cli.volume.stopped import find_stopped
+from hactl.cli.volume.show import look
 from hactl.protocol.client import call
 from hactl.protocol.codec import decode
 from hactl.protocol.status import GetStatus
@@ -34,8 +33,12 @@ def ask(
 
 
 def listing(volume: str, config: Path, *, measure: bool = False) -> tuple[SnapshotRow, ...]:
-    if not is_stopped(look(volume)[1]):
+    if (before := look(volume)[1]).is_served:
         return ask(volume, "measure" if measure else "list").snapshots
+    from hactl.cli.volume.change import is_stopped  # Only a stopped volume needs the code that reads disks.
+    from hactl.cli.volume.stopped import find_stopped
+
+    is_stopped(before)
     found = find_stopped(volume, config).list_snapshots()
     return decode(tuple[SnapshotRow, ...], [asdict(each) | {"mounted": False, "active": False} for each in found])
 

@@ -27,13 +27,13 @@ from hactl.cli.volume.change import (
     able_server,
     change_stopped,
     is_stopped,
-    look,
     set_volume,
     wait_for_volume,
 )
 from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days
 from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
+from hactl.cli.volume.show import look
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
@@ -185,6 +185,3 @@ def snapshot_cancel(volume: str, config: Path) -> None:
     find_stopped(volume, config).relabel(cancelled)
     call(RescanDisks(volume=volume, after="volume snapshot cancel"))
     click.echo(f"volume {volume} starts as it is")
-
-
-COMMANDS = (snapshot_enable, snapshot_schedule, snapshot_restore, snapshot_cancel)

@@ -17,11 +17,11 @@ from hactl.cli.volume.change import (
     able_server,
     change_stopped,
     is_stopped,
-    look,
     set_volume,
     wait_for_volume,
 )
 from hactl.cli.volume.plan import Plan, plan_option
+from hactl.cli.volume.show import look
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetOtherReleases, refuse_mixed_releases
@@ -112,6 +112,3 @@ def _change_hold(volume: str, name: str, tag: str, *, held: bool, planning: bool
         )
     ask(volume, "hold" if held else "release", name, tag=tag)
     click.echo(result)
-
-
-COMMANDS = (snapshot_protect, snapshot_hold, snapshot_release)

@@ -29,7 +29,8 @@ from hactl.protocol.client import call, exchange, stream
 from hactl.protocol.codec import DaemonRequest, RootRequest, encode
 from hactl.protocol.history import GetEvents, GetHistory
 from hactl.protocol.metrics import GetMetrics
-from hactl.protocol.nodes import AddNode, ForceWitness, GetNodes, RunTrial
+from hactl.protocol.node_details import GetNodes
+from hactl.protocol.nodes import AddNode, ForceWitness, RunTrial
 from hactl.protocol.placement import MoveVolume, StopVolume
 from hactl.protocol.status import GetStatus, WatchStatus
 from hactl.protocol.volumes import EvictClient, GetClients, GetKeys, ProbeAddress, RescanDisks, SetVolume, WriteStop

@@ -12,7 +12,7 @@ import click
 import pytest
 
 from hactl.clerk.main import main as clerk
-from hactl.cli.main import COMMANDS, TASKS, load_command, main
+from hactl.cli.main import TASKS, main
 from hactl.errors import Exit
 from tests.hactl.cli.examples import run
 
@@ -24,7 +24,7 @@ def walk(path: str, command: click.Command) -> Iterator[tuple[str, click.Command
             yield from walk(f"{path} {name}", subcommand)
 
 
-ALL = dict(pair for name in COMMANDS for pair in walk(name, load_command(name)))
+ALL = dict(pair for name in main.commands for pair in walk(name, main.commands[name]))
 
 
 def shown(path: str) -> str:

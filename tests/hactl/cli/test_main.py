@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from hactl.cli.main import COMMANDS
+from hactl.cli.main import main
 from hactl.protocol import client
 from tests.hactl.cli.examples import run
 
 
-@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize("command", list(main.commands))
 def test_each_command_is_found_in_its_module(command: str) -> None:
     shown = run(command, "--help")
     assert shown.exit_code == 0 and f"Usage: main {command} " in shown.stdout

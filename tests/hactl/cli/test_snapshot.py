@@ -62,7 +62,7 @@ def test_a_removal_from_a_stopped_volume_reads_the_label_again_after_the_listing
     answers["status"] = {"ok": True, "result": {**STATE, "volumes": [{**STATE["volumes"][0], "state": "stopped"}]}}
     outdated, current = Mock(list_snapshots=lambda: [SimpleNamespace(**ROWS[0], holds=())]), Mock()
     outdated.luns.label.thin = False
-    monkeypatch.setattr("hactl.snapshots.commands.group.find_stopped", Mock(side_effect=[outdated, current]))
+    monkeypatch.setattr("hactl.snapshots.commands.change.find_stopped", Mock(side_effect=[outdated, current]))
     assert run("volume", "snapshot", "remove", "v1", ROWS[0]["name"]).exit_code == 0
     current.remove_snapshot.assert_called_once_with(ROWS[0]["name"])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hactl.cli.volume.export_list import mount_command
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.volumes import NodeNetworks
@@ -75,12 +76,12 @@ def test_an_address_is_dropped_however_it_was_spelled() -> None:
 
 
 def test_the_mount_command_of_an_export_has_its_newest_version_and_a_quoted_path():
-    command = settings.mount_command("10.0.1.61/24", "/a $(b)", ["3"])
+    command = mount_command("10.0.1.61/24", "/a $(b)", ["3"])
     assert command == "mount -t nfs -o vers=3,hard '10.0.1.61:/a $(b)' /mnt"
-    assert "vers=4.1," in settings.mount_command("10.0.1.61/24", "/", ["4.1", "3", "4.0"])
-    assert "vers=4.2," in settings.mount_command("10.0.1.61/24", "/", ())
+    assert "vers=4.1," in mount_command("10.0.1.61/24", "/", ["4.1", "3", "4.0"])
+    assert "vers=4.2," in mount_command("10.0.1.61/24", "/", ())
 
 
 def test_an_ipv6_mount_command_has_brackets() -> None:
-    assert settings.mount_command("2001:db8::50/64").endswith(" '[2001:db8::50]:/' /mnt")
-    assert settings.mount_command("10.0.1.61/24").endswith(" 10.0.1.61:/ /mnt")
+    assert mount_command("2001:db8::50/64").endswith(" '[2001:db8::50]:/' /mnt")
+    assert mount_command("10.0.1.61/24").endswith(" 10.0.1.61:/ /mnt")
