@@ -349,7 +349,6 @@ class Node:
             version=__version__,
             label_format=label.FORMAT,
             history=self._history,
-            deltas=True,
             unseen=unseen,
             scanning=self.volumes.is_scanning(misses_volumes=bool(unseen)),
             directives=self.directives.known,
@@ -357,7 +356,6 @@ class Node:
             stopping=self.config.me in self._stopping,
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
-            relieves=True,
             slow=self._is_slow(),
         )
         for feature in self.features:

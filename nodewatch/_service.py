@@ -22,7 +22,7 @@ from typing import Any
 
 from nodewatch import events as ev
 from nodewatch._host import StartError, clock_ms, enable_realtime, notify_systemd
-from nodewatch.config import keyring
+from nodewatch._key_file import read_keys
 from nodewatch.config._identity import record_node, this_node
 from nodewatch.config.cluster import COROSYNC, ClusterConfig, ConfigError, NodeConfig
 from nodewatch.config.parser import parse_config
@@ -50,23 +50,6 @@ _BIND_PATIENCE_S = 10.0
 _UNSENT_EVERY_MS = 60_000
 _RECEIVE_EVERY_MS = 250
 _NO_READER = "disks cannot be checked, so this node will stop serving if its hactld is silent"
-
-
-def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:
-    """The cluster keys that count, the one to seal under first: those of the ids `wanted`, or the file's first.
-    Raises StartError."""
-    try:
-        mode = os.stat(path).st_mode
-        with open(path, encoding="ascii") as file:
-            text = file.read()
-    except (OSError, UnicodeDecodeError) as error:
-        raise StartError(f"cluster key {path}: {error}; copy it from another node, mode 0600") from error
-    if mode & 0o077:
-        raise StartError(f"cluster key {path}: other users can read it (mode {mode & 511:04o}); run `chmod 600 {path}`")
-    try:
-        return keyring.choose(keyring.parse(text), wanted)
-    except keyring.BadKeys as error:
-        raise StartError(f"cluster key {path}: {error}; copy it from a node that is in the cluster") from error
 
 
 def read_config(path: str, node: str | None, state: str) -> tuple[ClusterConfig, NodeConfig]:

@@ -2,6 +2,7 @@
 
 cattrs builds them. By itself it converts (to it "12" is an int) and ignores what it does not know; here a value has the
 declared type or is refused, and so are a key that no field has (except for `FromAnyRelease`) and a number below zero.
+A dataclass with another form in JSON has a class method `from_record`.
 """
 
 from __future__ import annotations
@@ -10,12 +11,12 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import is_dataclass
 from enum import StrEnum
+from functools import cache
 from types import GenericAlias
-from typing import Any, Literal, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args, get_origin
 
-from cattrs import Converter
-from cattrs.errors import ForbiddenExtraKeysError
-from cattrs.gen import make_dict_structure_fn, make_mapping_structure_fn
+if TYPE_CHECKING:
+    from cattrs import Converter
 
 T = TypeVar("T")
 Hook = Callable[[Any, Any], Any]
@@ -42,13 +43,15 @@ class DecodeError(ValueError):
 def structure(kind: type[T], plain: object) -> T:
     """Raises DecodeError for the first thing that is wrong."""
     try:
-        return CONVERTER.structure(plain, kind)
+        return converter().structure(plain, kind)
     except Exception as error:
         raise DecodeError(*_first(error)) from None
 
 
 def _first(error: BaseException) -> tuple[tuple[str, ...], str]:
     """Path and problem of the first error in a tree of them."""
+    from cattrs.errors import ForbiddenExtraKeysError
+
     path: list[str] = []
     while True:
         for note in reversed(getattr(error, "__notes__", ())):
@@ -91,7 +94,7 @@ def _sequence(kind: Any) -> Hook:
 
     def read(value: Any, _: Any) -> Any:
         # A text is a sequence, too, and cattrs would take it for one.
-        found = tuple(CONVERTER.structure(value if isinstance(value, tuple) else _of(list, value), items))
+        found = tuple(converter().structure(value if isinstance(value, tuple) else _of(list, value), items))
         if size not in (None, len(found)):
             raise ValueError(f"{value!r} does not have {size} items")
         return found
@@ -100,12 +103,18 @@ def _sequence(kind: Any) -> Hook:
 
 
 def _fields(kind: Any) -> Hook:
-    build = make_dict_structure_fn(kind, CONVERTER, _cattrs_forbid_extra_keys=not issubclass(kind, FromAnyRelease))
+    from cattrs.gen import make_dict_structure_fn
+
+    if hasattr(kind, "from_record"):
+        return lambda value, _: kind.from_record(value)
+    build = make_dict_structure_fn(kind, converter(), _cattrs_forbid_extra_keys=not issubclass(kind, FromAnyRelease))
     return lambda value, _: build(_of(dict, value), kind)
 
 
 def _entries(kind: Any) -> Hook:
-    build = make_mapping_structure_fn(kind, CONVERTER)
+    from cattrs.gen import make_mapping_structure_fn
+
+    build = make_mapping_structure_fn(kind, converter())
     return lambda value, _: build(_of(dict, value), kind)
 
 
@@ -114,14 +123,20 @@ def _made_of(*origins: object) -> Callable[[Any], bool]:
     return lambda kind: get_origin(kind) in origins
 
 
-CONVERTER = Converter()
-CONVERTER.register_structure_hook_factory(is_dataclass, _fields)
-CONVERTER.register_structure_hook_factory(_made_of(dict, Mapping), _entries)
-CONVERTER.register_structure_hook_factory(_made_of(tuple), _sequence)
-CONVERTER.register_structure_hook_func(_made_of(Literal), lambda value, kind: _one_of(get_args(kind), value))
-CONVERTER.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
-CONVERTER.register_structure_hook(StrEnum, lambda value, kind: kind(_one_of(tuple(kind), value)))
-CONVERTER.register_structure_hook(str, lambda value, kind: _of(kind, value))
-CONVERTER.register_structure_hook(bool, lambda value, kind: _of(kind, value))
-CONVERTER.register_structure_hook(int, _number)
-CONVERTER.register_structure_hook(float, _number)
+@cache
+def converter() -> Converter:
+    """Importing cattrs takes half as long as `hactl status`, and many commands use only the names of this module."""
+    from cattrs import Converter
+
+    made = Converter()
+    made.register_structure_hook_factory(is_dataclass, _fields)
+    made.register_structure_hook_factory(_made_of(dict, Mapping), _entries)
+    made.register_structure_hook_factory(_made_of(tuple), _sequence)
+    made.register_structure_hook_func(_made_of(Literal), lambda value, kind: _one_of(get_args(kind), value))
+    made.register_structure_hook_func(lambda kind: kind is object, lambda value, _: value)
+    made.register_structure_hook(StrEnum, lambda value, kind: kind(_one_of(tuple(kind), value)))
+    made.register_structure_hook(str, lambda value, kind: _of(kind, value))
+    made.register_structure_hook(bool, lambda value, kind: _of(kind, value))
+    made.register_structure_hook(int, _number)
+    made.register_structure_hook(float, _number)
+    return made

@@ -31,7 +31,7 @@ PURE_HACTL = (
     "storage_checks/keys", "volume/offline/rules", "volume/offline/import_rules", "volume/settings",
     "local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
     "volume/state_machine", "volume/storage/erasure/rules", "api/status", "volume/changes/next_step",
-    "local_disks/privacy",
+    "local_disks/privacy", "problems", "cluster/problems", "volume/problems", "local_disks/problems",
     "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
     *(f"notify/{name}" for name in ("ledger", "message", "policy", "settings")),
 )  # fmt: skip

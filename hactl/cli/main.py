@@ -34,7 +34,7 @@ TASKS = {
         "events": ("cli.show.history", "Print node and volume events for applications."),
         "notify": ("notify.commands", "Send mail or call a webhook when something is wrong."),
         "keys": ("cli.disks.keys", "List and explain the reservation keys on disks."),
-        "timing": ("cli.cluster", "Show the best and worst case of each failover phase."),
+        "timing": ("cli.show.timing", "Show the best and worst case of each failover phase."),
         "report": ("cli.hosts.report", "Collect the state and journals of all nodes in one archive."),
     },
     "Manage volumes and clients": {
@@ -58,6 +58,11 @@ TASKS = {
 """The module and the summary of each command, by task. `hactl --help` imports none of them."""
 
 
+def _modules() -> dict[str, str]:
+    entries = [(f"hactl.{module}", name) for commands in TASKS.values() for name, (module, _) in commands.items()]
+    return {module: " ".join(name for other, name in entries if other == module) for module, _ in entries}
+
+
 def expected() -> tuple[type[Exception], ...]:
     """Errors that say what to do. Imported when there is one: most commands need none of these packages."""
     from fencing.errors import FencingError
@@ -67,11 +72,6 @@ def expected() -> tuple[type[Exception], ...]:
 
 
 class Hactl(CommandGroup):
-    def __init__(self, *args: Any, **settings: Any) -> None:
-        super().__init__(*args, **settings)
-        for commands in TASKS.values():
-            self.commands.update({name: f"hactl.{module}" for name, (module, _) in commands.items()})
-
     def main(self, *args: Any, **settings: Any) -> Any:
         """A help text needs almost nothing of what its module imports. A command that runs imports all of that at once,
         because an upgrade may replace the files meanwhile."""
@@ -99,7 +99,7 @@ class Hactl(CommandGroup):
                 formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in commands.items()])
 
 
-@click.group(cls=Hactl, context_settings={"help_option_names": HELP})
+@click.group(cls=Hactl, modules=_modules(), context_settings={"help_option_names": HELP})
 @click.version_option(__version__, message="hactl %(version)s")
 def main() -> None:
     """Highly available NFS on local disks or shared storage.

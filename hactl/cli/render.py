@@ -17,7 +17,7 @@ from hactl.protocol.status import UNREACHABLE, NodeStanding, VolumeState, Wanted
 if TYPE_CHECKING:
     from hactl.problems import Problem
     from hactl.protocol.history import ClusterEvent, HistoryEntry
-    from hactl.protocol.nodes import NodeDetail
+    from hactl.protocol.node_details import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
     from hactl.protocol.status import (
         ClusterStatus,

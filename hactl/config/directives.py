@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Self
 
 from hactl.config.directive_format import ENVELOPE, checked, fields_of, rank, value_of
-from nodewatch.decode import CONVERTER, DecodeError, FromAnyRelease, structure
+from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 MAINTENANCE = "maintenance"
 VOLUME_SUBJECT = "volume "
@@ -99,9 +99,6 @@ class Directive:
 
 
 NO_DIRECTIVE = Directive()
-CONVERTER.register_structure_hook(Directive, lambda record, _: Directive.from_record(record))
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectiveValue(FromAnyRelease):
     """The base of the value classes. Each of their fields has a default, and the defaults order nothing."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from fs.address._floating_ip import watch_links
 from hactl.background import Job, JobOwner, in_pool
-from hactl.cluster.messages import REPEAT_S
+from hactl.cluster.limits import REPEAT_S
 from hactl.daemon.parts import EXCHANGE_S, DaemonParts
 from hactl.volume.health.helper_check import CHECK_HELPERS_S
 from hactl.volume.upkeep.clients import LOOK_EVERY_S, agents

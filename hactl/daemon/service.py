@@ -12,7 +12,7 @@ import logging
 import signal
 
 from hactl.api.server import Api
-from hactl.cluster.messages import REPEAT_S
+from hactl.cluster.limits import REPEAT_S
 from hactl.cluster.placement.succession import BEAT_MS
 from hactl.daemon.parts import DaemonParts
 from hactl.daemon.relief import ReliefDriver

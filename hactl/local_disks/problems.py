@@ -29,7 +29,7 @@ DISK_UNUSABLE = ProblemKind(
 
 def disk_troubles(wwid: str, facts: ClusterFacts) -> dict[str, str]:
     """Returns why each node cannot export or reach the disk."""
-    troubles = ((node, report.disk_troubles or {}) for node, report in facts.working() if report)
+    troubles = ((node, report.disk_troubles) for node, report in facts.working() if report)
     return {node: found[wwid] for node, found in troubles if found.get(wwid)}
 
 

@@ -9,7 +9,7 @@ from fs.model import Usage
 from fs.nfs.load.statistics import NfsLoad
 from hactl.protocol.codec import DaemonRequest, Payload
 from hactl.protocol.status import ClusterStatus
-from nodewatch.ipc.view import FallbackView
+from nodewatch.ipc.details import FallbackView
 
 PlainMetric = tuple[str, str, str, list[tuple[dict[str, str], float, str]]]
 """The name, type, help text and samples of a metric. A sample has its labels, value and name suffix."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from hactl.protocol.codec import DaemonRequest, Payload
-from nodewatch.ipc.view import ProbeView
+from nodewatch.ipc.details import ProbeView
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

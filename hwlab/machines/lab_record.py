@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from hwlab.errors import LabError
 from hwlab.machines.topology import Topology
 from hwlab.paths import LogFunction, locked, state_dir, state_root
-from nodewatch.decode import CONVERTER, structure
+from nodewatch.decode import converter, structure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +47,7 @@ def write(lab: str, record: Record) -> None:
     directory = state_dir(lab)
     directory.mkdir(parents=True, exist_ok=True)
     partial = directory / f".lab.json.{os.getpid()}"
-    partial.write_text(json.dumps(CONVERTER.unstructure(record), default=str))
+    partial.write_text(json.dumps(converter().unstructure(record), default=str))
     partial.replace(directory / "lab.json")
 
 

@@ -20,7 +20,7 @@ from hwlab.errors import TopologyError
 from hwlab.paths import PACKAGE_DIR
 from hwlab.scripts.seen_disk import lio_wwid
 from nodewatch.config.text import BYTES_MAX, BadText, decoded, tables
-from nodewatch.decode import CONVERTER, DecodeError, structure
+from nodewatch.decode import DecodeError, converter, structure
 
 TOPOLOGY_DIR = PACKAGE_DIR / "topologies"
 MGMT = "mgmt"
@@ -291,7 +291,7 @@ def _check_kernel(kernel: str, where: str) -> None:
         raise TopologyError(f"{where}: kernel {kernel!r} is not one of {', '.join(UML_KERNELS)}")
 
 
-CONVERTER.register_structure_hook(Subnet, lambda value, _: ipaddress.ip_network(value))
+converter().register_structure_hook(Subnet, lambda value, _: ipaddress.ip_network(value))
 
 
 def bracketed(address: str) -> str:

@@ -14,7 +14,7 @@ from hwlab.cluster.faults import FAULTS, REPAIRS
 from hwlab.errors import PreconditionError
 from hwlab.paths import PACKAGE_DIR
 from nodewatch.config.text import BadText, decoded, tables
-from nodewatch.decode import CONVERTER, DecodeError, structure
+from nodewatch.decode import DecodeError, converter, structure
 
 FOLDER = PACKAGE_DIR / "drills"
 ConditionName = Literal[
@@ -132,10 +132,10 @@ def _step(table: Any, _: Any) -> Any:
     kinds = [kind for key, kind in _STEP_KINDS.items() if isinstance(table, dict) and key in table]
     if not kinds:
         raise ValueError(f"needs one of the keys {', '.join(_STEP_KINDS)}")
-    return CONVERTER.structure(table, kinds[0])
+    return converter().structure(table, kinds[0])
 
 
-CONVERTER.register_structure_hook_func(lambda kind: kind == DrillStep, _step)
+converter().register_structure_hook_func(lambda kind: kind == DrillStep, _step)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

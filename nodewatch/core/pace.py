@@ -17,7 +17,8 @@ from __future__ import annotations
 from nodewatch.config.cluster import BUILTIN
 from nodewatch.config.timing import ANSWER_MS
 from nodewatch.core.state import State
-from nodewatch.ipc.view import FALLBACK_REASONS, FallbackView
+from nodewatch.ipc.details import FallbackView
+from nodewatch.ipc.view import FALLBACK_REASONS
 from nodewatch.wire.heartbeat import HeartbeatFlag
 
 CALM_MS = 20_000

@@ -8,17 +8,8 @@ from typing import cast
 from nodewatch.core import detector, joining, pace, revocation, serving, vote
 from nodewatch.core.peer import REORDER_MS, Peer
 from nodewatch.core.state import State
-from nodewatch.ipc.view import (
-    ConfigView,
-    DaemonState,
-    LinkState,
-    LinkView,
-    NodeView,
-    ProbeView,
-    RoleName,
-    View,
-    WitnessView,
-)
+from nodewatch.ipc.details import ProbeView
+from nodewatch.ipc.view import ConfigView, DaemonState, LinkState, LinkView, NodeView, RoleName, View, WitnessView
 from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, Role
 
 ROLE_NAMES: dict[int, RoleName] = {

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from nodewatch import events as ev
-from nodewatch.decode import CONVERTER, structure
+from nodewatch.decode import converter, structure
 from nodewatch.wire.heartbeat import LunClaim
 
 EPOCH_MAX = (1 << 32) - 1
@@ -62,4 +62,4 @@ def _lun_claim(value: Any, _: object) -> LunClaim:
     return LunClaim(_within(epoch, EPOCH_MAX), _within(owner, OWNER_MAX))
 
 
-CONVERTER.register_structure_hook(LunClaim, _lun_claim)
+converter().register_structure_hook(LunClaim, _lun_claim)

@@ -14,6 +14,7 @@ from typing import Any, Literal, TypedDict
 
 from nodewatch.consensus.membership import AcceptedView
 from nodewatch.decode import FromAnyRelease
+from nodewatch.ipc.details import FallbackView, ProbeView
 from nodewatch.lease.gates import GateState
 
 NodeState = Literal["alive", "overdue", "unheard"]
@@ -47,21 +48,6 @@ class LinkView(FromAnyRelease):
     """Of its last 64 heartbeats; None while too few were sent."""
     hears_us: bool | None = None
     """Does that node say that it hears us on this link? None = it said nothing yet."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProbeView(FromAnyRelease):
-    """What was asked when that node last fell silent for half of overdue_ms."""
-
-    asked_ms_ago: int
-    """The newest time."""
-    times: int
-    through: tuple[str, ...]
-    """Nodes that were asked to ask it."""
-    told_by: Mapping[str, int]
-    """Which of them heard it, and how many ms ago."""
-    answered: bool
-    """It was heard again, first hand."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,18 +110,6 @@ class NodeView(FromAnyRelease):
 
 
 FALLBACK_REASONS = ("acknowledgement", "stall", "loss")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FallbackView(FromAnyRelease):
-    """How often this node changed from quick to patient mode since its node watch started: `core/pace.py`."""
-
-    counts: Mapping[str, int] = field(default_factory=dict)
-    """By the reason, which is one of `FALLBACK_REASONS`."""
-    total_ms: int = 0
-    """How long it was patient as a result."""
-    cause: str = ""
-    """Of the newest fallback, for people."""
 
 
 class WitnessLunView(TypedDict):

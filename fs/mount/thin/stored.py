@@ -17,7 +17,7 @@ from fs.mount.thin.catalog import CATALOG_BYTES, Catalog, ThinSnapshot, catalog_
 from fs.mount.thin.changes import ChangeLog
 from fs.mount.thin.layout import PoolLayout
 from fs.mount.thin.protection import TAG, Notes
-from nodewatch.decode import CONVERTER, DecodeError, structure
+from nodewatch.decode import DecodeError, converter, structure
 
 _MALFORMED = (DecodeError, TypeError, LookupError, AttributeError, RecursionError)
 
@@ -61,8 +61,8 @@ def _snapshot(row: Any, _: object) -> ThinSnapshot:
     return ThinSnapshot(name, structure(int, device), structure(bool, scheduled))
 
 
-CONVERTER.register_structure_hook(ThinSnapshot, _snapshot)
-CONVERTER.register_structure_hook(ChangeLog, lambda value, _: ChangeLog.parse(value))
+converter().register_structure_hook(ThinSnapshot, _snapshot)
+converter().register_structure_hook(ChangeLog, lambda value, _: ChangeLog.parse(value))
 # cattrs compiles its code at the first use. That takes some milliseconds, for which no failover should wait.
 decode_catalog(Catalog(layout=PoolLayout.new(1 << 30), fstype="ext4").encode())
 decode_notes(Notes().encode())

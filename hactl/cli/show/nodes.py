@@ -31,7 +31,7 @@ def node_list(json_wanted: bool) -> None:
     """List the nodes and whether they can take over volumes."""
     state = call(GetStatus())
     each = state.nodes
-    lines = [f"\n  {one.name}: {render.drained(line)}" for one in each for line in (*one.reasons, one.evidence)]
+    lines = [f"\n  {one.name}: {line}" for one in each for line in (*one.reasons, one.evidence)]
     if state.non_voters:
         lines.append(f"\n  voters: {', '.join(one.name for one in each if one.name not in state.non_voters)}")
     if problem := votes_problem(state):

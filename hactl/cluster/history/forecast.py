@@ -16,9 +16,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from math import log2
 from statistics import fmean, median
+from typing import TYPE_CHECKING
 
-from hactl.cluster.messages import ClientCounts
 from hactl.protocol.history import HistoryEntry, TimedStep
+
+if TYPE_CHECKING:
+    from hactl.cluster.messages import ClientCounts
 
 ALIKE = 5
 """Takeovers that count at most: the newest of those within a factor of two of the most alike."""

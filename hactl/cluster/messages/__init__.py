@@ -7,9 +7,7 @@ goes from every node to all, `Assign` from the leader to all, both as `updates.p
 from hactl.cluster.messages.codec import Message, MessageError, decode, encode
 from hactl.cluster.messages.reports import (
     DELAYED,
-    HANDED_OVER,
     ORDER_NONE,
-    REPEAT_S,
     Assign,
     Assignment,
     ClientCounts,
@@ -42,7 +40,7 @@ from hactl.cluster.messages.requests import (
 )
 
 __all__ = [
-    "DELAYED", "HANDED_OVER", "ORDER_NONE", "REPEAT_S", "Assign", "Assignment", "ChangeDetails", "ChangeProposal",
+    "DELAYED", "ORDER_NONE", "Assign", "Assignment", "ChangeDetails", "ChangeProposal",
     "ChangeQuery", "ClientCounts", "ClientLinkReport", "ComparisonReport", "HistoryQuery", "HistoryState",
     "LabelReport", "LegTrouble", "Message", "MessageError", "MirrorReport", "NewLinksReport", "NodeReply",
     "NodeRequest", "OrderNumber", "OrderReport", "PlacementReport", "PoolReport", "ProblemReport", "Report", "Rescan",

@@ -46,6 +46,8 @@ def for_0_5(kind: str, body: Json) -> tuple[str, Json]:
         assign.setdefault("kept_out", [])
         assign["stores_orders"] = True
     if report := body if kind == "Report" else body.get("report"):
+        # It would send whole messages without the first, and never serve without hactld without the second.
+        report |= {"deltas": True, "relieves": True}
         for volume in report["volumes"].values():
             volume |= _causes_for_0_5(volume)
     return kind, body

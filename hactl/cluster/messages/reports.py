@@ -14,9 +14,6 @@ from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import LEGS_DIFFER, ComparisonStatus, NfsStatus, SpaceStatus
 from nodewatch.decode import FromAnyRelease
 
-REPEAT_S = 1.0
-"""How often a node looks whether its report changed or must be sent again, and the leader decides again."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class OrderNumber(FromAnyRelease):
@@ -29,8 +26,6 @@ class OrderNumber(FromAnyRelease):
 ORDER_NONE = OrderNumber(term=0, number=0)
 DELAYED = "delayed"
 """A `VolumeReport.fault`: a failover, a move or a grace period takes longer than usual."""
-HANDED_OVER = "cannot serve it"
-"""Follows the node's name in the cause of an assignment that a `VolumeReport.hand_over` led to."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -264,11 +259,9 @@ class Report(FromAnyRelease):
     volumes: dict[str, VolumeReport] = field(default_factory=dict)
     version: str = ""
     """Of its hactl."""
-    label_format: int = 2
+    label_format: int = 0
     """The newest format of labels that it can read."""
     history: HistoryState = HistoryState()
-    deltas: bool = False
-    """Its release reads an `Update`, and knows non-voters."""
     unseen: tuple[str, ...] | None = None
     """The UUIDs of started volumes whose disks it does not see (`volume/health/expected.py`). None: not known."""
     scanning: bool = False
@@ -277,17 +270,16 @@ class Report(FromAnyRelease):
     directives_stored: bool = False
     without_state: bool = False
     """It is on standby because its node watch has lost its state, which is not an order."""
-    disk_troubles: dict[str, str] | None = None
-    """Why it cannot export or reach a local disk, by WWID. None if its release has no local disks."""
+    disk_troubles: dict[str, str] = field(default_factory=dict)
+    """Why it cannot export or reach a local disk, by WWID."""
     disk_devices: dict[str, str] | None = None
-    """The device behind each of its own local disks. None if the cluster has no local disks, or if its release does
-    not answer a `ClosedSessionsQuery`."""
+    """The device behind each of its own local disks. None if the cluster has no local disks."""
     lost_disks: tuple[str, ...] | None = None
     """Its local disks for which it finds no device or file."""
     disk_addresses: dict[str, str] | None = None
     """The new address for each of its local disks whose stored address it no longer has."""
     addresses: tuple[str, ...] | None = None
-    """From where it may connect to local disks. None if its release does not say."""
+    """From where it may connect to local disks."""
     ordered_luns: tuple[str, ...] = ()
     """The LUNs of pending orders that it can use."""
     link_test: NewLinksReport | None = None
@@ -297,8 +289,6 @@ class Report(FromAnyRelease):
     """Its host is about to shut down, and takes its local disks with it."""
     kept_secrets: dict[str, tuple[str, str]] = field(default_factory=dict, repr=False)
     """The CHAP secrets of its sessions that began under an earlier cluster key and must last, by WWID."""
-    relieves: bool = False
-    """Both of its daemons follow P12 of `placement/`. Otherwise a node with a silent hactld stops serving at once."""
     slow: bool = False
     """Its hactld has recently been delayed."""
     problems: dict[str, ProblemReport] | None = None

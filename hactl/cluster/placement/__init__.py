@@ -38,19 +38,16 @@ Rules
 
 from hactl.cluster.placement.decision import begin, decide
 from hactl.cluster.placement.plan import RETRY_MS, PlacementPlan, assign
-from hactl.cluster.placement.progress import PROGRESS_MS, progress_table
 from hactl.cluster.placement.ranking import PREFERRED, candidates, ranked, unfit
 
 __all__ = [
     "PREFERRED",
-    "PROGRESS_MS",
     "RETRY_MS",
     "PlacementPlan",
     "assign",
     "begin",
     "candidates",
     "decide",
-    "progress_table",
     "ranked",
     "unfit",
 ]

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from hactl.cluster.levels import FencingVerdict, Level
 from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.cluster.messages import HANDED_OVER, Assignment, PlacementReport
+from hactl.cluster.messages import Assignment, PlacementReport
 from hactl.cluster.placement.effects import Cause, Give, Release, SwitchOff, enact, last_primary, permitted
 from hactl.cluster.placement.ordered import begin_order, cause_of_change, ended_orders, new_order, on_standby
 from hactl.cluster.placement.pause import is_cut_off, note_pauses
@@ -126,7 +126,7 @@ def _take_away(plan: PlacementPlan, volume: str, current: Assignment, facts: Clu
         return move(plan, Cause.ORDER, f"{node} is on standby", unhurried=True)
     if (why := _handover_reason(volume, current, facts)) and (others := candidates(plan, volume, facts)):
         preferring = replace(plan, prefer={**plan.prefer, volume: others[0]})  # The last owner would rank first.
-        return move(preferring, cause_of_change(plan, volume, facts), f"{node} {HANDED_OVER}: {why}")
+        return move(preferring, cause_of_change(plan, volume, facts), f"{node} cannot serve it: {why}")
     if is_cut_off(plan, volume, facts) and facts.reserves(volume):
         return withdraw(f"{node} does not reach its storage")
     if stalled(plan, volume, facts) and set(candidates(plan, volume, facts)) - {node}:

@@ -10,8 +10,8 @@ Rules
   N2  A node is cut off if a node in another network hears a reference that it asks in vain, while it hears none itself.
       A backup node is also cut off if another backup node hears the floating IP and it does not, unless only it hears a
       reference.
-  N3  Only the current reports of working nodes count, and the verdict ends with them. A node that is dead, frozen,
-      unreachable or of an older release therefore blocks no failover.
+  N3  Only the current reports of working nodes count, and the verdict ends with them. A node that is dead, frozen or
+      unreachable therefore blocks no failover.
   N4  The difference must last for several rounds, which is longer than a report can lag behind. A primary waits longer,
       so that backup nodes with the same fault are not ready when it asks for a handover.
   N5  If a backup node and the primary are in different networks and N2 blames neither, that is only reported. So is a

@@ -28,7 +28,8 @@ from hactl.protocol.status import ClusterStatus, ConfigProgress, MemberStatus
 from hactl.volume.timeline import HostClock
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.parser import parse_config
-from nodewatch.ipc.view import LinkView, NodeView, ProbeView, View
+from nodewatch.ipc.details import ProbeView
+from nodewatch.ipc.view import LinkView, NodeView, View
 from tests.hactl.cluster.examples import SERVED, facts
 from tests.hactl.config.examples import TEXT
 

@@ -20,7 +20,7 @@ from hactl.monitor._server import Unavailable
 from hactl.protocol.codec import decode, encode
 from hactl.protocol.metrics import NodeMetrics
 from hactl.protocol.status import ClusterStatus
-from nodewatch.ipc.view import FallbackView
+from nodewatch.ipc.details import FallbackView
 from tests.hactl.api.examples import node_metrics, takeover, typed_status
 from tests.hactl.cluster.examples import SERVED, node, volume
 from tests.test_alert_rules import PATH

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from hactl.cli import cluster
 from hactl.cli.main import main
+from hactl.cli.show.timing import mode_rows
 from nodewatch.config.timing import Timing
 from nodewatch.engines._interface import EngineUnreachable
-from nodewatch.ipc.view import FallbackView
+from nodewatch.ipc.details import FallbackView
 from tests.hactl.api.examples import node_metrics, typed_status
 from tests.hactl.cli.examples import INIT, STATE, run
 from tests.hactl.cluster.examples import SERVED
@@ -56,14 +56,14 @@ def test_timing_is_printed_from_the_configuration_alone(tmp_path: Path) -> None:
 
 def test_timing_names_the_patient_nodes_and_the_fallbacks_of_this_one() -> None:
     older, timing = node_metrics(typed_status(**SERVED)), Timing()
-    assert list(cluster.mode_rows(timing, older)) == []
+    assert list(mode_rows(timing, older)) == []
     fallbacks = FallbackView(counts={"stall": 2, "loss": 1}, total_ms=61_000, cause="did not run for 450 ms")
-    (row,) = cluster.mode_rows(timing, replace(older, quick={"n1": False, "n2": True}, fallbacks=fallbacks))
+    (row,) = mode_rows(timing, replace(older, quick={"n1": False, "n2": True}, fallbacks=fallbacks))
     assert (row.best_ms, row.worst_ms) == (timing.quick_overdue_ms, timing.guard_ms)
     assert row.because == (
         "patient: n1; fallbacks of n1 to patient mode: 3, for 61 s in all (the last one: did not run for 450 ms)"
     )
-    (row,) = cluster.mode_rows(timing, replace(older, quick={"n1": True, "n2": True}, fallbacks=fallbacks))
+    (row,) = mode_rows(timing, replace(older, quick={"n1": True, "n2": True}, fallbacks=fallbacks))
     assert row.worst_ms == row.best_ms and row.because.startswith("all nodes are quick;")
 
 
@@ -71,7 +71,7 @@ def test_timing_of_the_corosync_engine_has_its_own_table(tmp_path: Path, monkeyp
     def away() -> None:
         raise EngineUnreachable("no corosync here")
 
-    monkeypatch.setattr(cluster, "read_facts", away)
+    monkeypatch.setattr("nodewatch.engines._cpg.read_facts", away)
     own = tmp_path / "hactl"
     init = ["init", "demo", "--node", "n1=1,192.0.2.11", "--engine", "corosync", "--dir", str(own)]
     assert run(*init).exit_code == 0

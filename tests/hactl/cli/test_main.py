@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from hactl.cli.main import main
 from hactl.protocol import client
@@ -20,12 +21,47 @@ def test_each_command_is_found_in_its_module(command: str) -> None:
     assert shown.exit_code == 0 and f"Usage: main {command} " in shown.stdout
 
 
-def test_the_status_is_shown_without_what_other_commands_import() -> None:
-    """In a guest of the lab, and on a busy node, the rest costs a second of processor time at each call."""
-    code = "import sys; from hactl.cli.main import main; main.get_command(None, 'status'); print(*sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert "hactl.cli.show.status" in loaded
-    assert not {"fencing", "fs", "nodewatch", "cryptography"} & set(loaded)
+READING = (
+    "status,history,explain,volume list,volume show,volume snapshot list,volume backup show,export list,disk list,"
+    "client list,node list,node show,witness show,notify show,config show,config check,timing"
+)
+COSTLY = {"asyncio", "cattrs", "cryptography", "pyroute2", "pyudev", "tomlkit", "hactl.volume", "hactl.cluster.members"}
+
+
+def imported_by(code, *arguments):
+    code = f"import sys; from hactl.cli.main import main\n{code}\nprint(*sys.modules, file=sys.stderr)"
+    done = subprocess.run([sys.executable, "-c", code, *arguments], capture_output=True, text=True, check=True)
+    return set(done.stderr.split())
+
+
+def test_commands_that_only_read_do_not_import_what_the_others_need() -> None:
+    """In a guest of the lab, and on a busy node, that costs a second of processor time at each call."""
+    load = "for path in sys.argv[1:]:\n group = main\n for name in path.split(): group = group.commands[name]"
+    assert not {"fencing.label", "fs", "nodewatch", *COSTLY} & imported_by(load, "status")
+    loaded = imported_by(load, *READING.split(","))
+    assert "hactl.cli.volume.show" in loaded and not COSTLY & loaded
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs lazy imports")
+def test_no_help_text_imports_what_its_command_needs() -> None:
+    walk = "def walk(c): c.main(standalone_mode=False), [*map(walk, getattr(c, 'commands', {}).values())]"
+    loaded = imported_by(f"{walk}\nwalk(main)", "--help")
+    assert "hactl.cli.volume.change" in loaded and not (COSTLY - {"asyncio"}) & loaded
+
+
+def test_the_package_prints_the_same_help_without_starting_python(tmp_path) -> None:
+    top = Path(__file__).parents[3]
+    subprocess.run([sys.executable, top / "deploy/debian/write_help.py", tmp_path], env={"PYTHONPATH": top}, check=True)
+    script = (top / "deploy/bin/hactl").read_text().replace("/usr/share/hactl/help", str(tmp_path))
+    script = script.replace("/usr/bin/python3", "echo")
+
+    def printed(*words):
+        return subprocess.run(["sh", "-c", script, "hactl", *words], capture_output=True, text=True, check=True).stdout
+
+    for words in (["--help"], ["volume", "add", "-h"], ["volume", "snapshot", "list", "--help"]):
+        assert printed(*words) == CliRunner().invoke(main, words, prog_name="hactl", terminal_width=78).output
+    for words in (["status"], ["volume", "show", "v1", "--help"], ["lock", "a_b", "ls", "-h"], ["../hactl", "-h"]):
+        assert printed(*words) == f"-P -m hactl.cli.main {' '.join(words)}\n"
 
 
 def test_without_a_daemon_every_command_says_so_with_its_own_exit_code(tmp_path: Path, monkeypatch: Any) -> None:

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from hactl.cli import client
 from hactl.cli.options import json_option
-from hactl.cli.volume import change, start_stop
+from hactl.cli.volume import change, show, start_stop
 from hactl.protocol.codec import decode
 from hactl.protocol.status import ClusterStatus, GetStatus
 from tests.hactl.cli.examples import STATE, run
@@ -38,6 +38,7 @@ def hactld_reports(monkeypatch, *steps):
         return decode(ClusterStatus, {**STATE, "volumes": [volume]})
 
     monkeypatch.setattr(change, "call", call)
+    monkeypatch.setattr(show, "call", call)
     monkeypatch.setattr(start_stop, "call", call)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from hactl.cluster import placement
 from hactl.cluster.levels import CONFIRMED, NO_PROOF, Level, Power, Proof, judge, status
+from hactl.cluster.limits import PROGRESS_MS
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.placement import PlacementPlan
 from hactl.cluster.placement.safety import SPARE_MS
@@ -175,7 +176,7 @@ def test_a_node_that_was_switched_on_is_not_switched_off_again_before_its_hactld
 def test_a_new_leader_revokes_a_node_that_does_not_finish_leaving_storage_without_reservations():
     seen = lost(n1=node(volume("stuck")))
     plan = placement.decide(PlacementPlan(), seen)
-    for waited_ms in (1000, 1000 + placement.PROGRESS_MS):
+    for waited_ms in (1000, 1000 + PROGRESS_MS):
         assert not plan.revokes and not plan.table["v1"].node
         plan = placement.decide(plan, replace(seen, now_ms=seen.now_ms + waited_ms))
     assert set(plan.revokes) == {"n1"}

@@ -8,6 +8,7 @@ import pytest
 
 from hactl.cluster import placement
 from hactl.cluster.levels import Level, Power, Proof
+from hactl.cluster.limits import PROGRESS_MS
 from hactl.cluster.members import ClusterFacts, MemberFacts
 from hactl.cluster.messages import Assignment, OrderNumber, Report, VolumeReport
 from hactl.cluster.placement import PlacementPlan
@@ -383,7 +384,7 @@ def test_the_cause_says_of_a_node_that_is_back_without_its_volume_that_it_is() -
     assert decide(facts(n1=gone(), n2=node(), n3=node())).table["v1"].cause == "n1 is overdue and revoked"
 
 
-LATER_MS = placement.PROGRESS_MS
+LATER_MS = PROGRESS_MS
 
 
 def taking(given: Assignment, phase: str = "mounting", **more: object) -> MemberFacts:

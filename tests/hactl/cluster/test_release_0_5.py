@@ -73,7 +73,7 @@ def run_0_5(tmp_path_factory):
 
 def test_a_node_with_0_5_shows_the_problems_and_the_settings_of_a_newer_primary(run_0_5):
     report = node(volume("serving", problems=PROBLEMS, **SETTINGS)).report
-    report = replace(report, label_format=FORMAT, problems={}, disk_troubles={}, deltas=True, relieves=True)
+    report = replace(report, label_format=FORMAT, problems={})
     update = encode(Update(of="Report", before="", after="1", report=report))
     needed, shown, sentences, settings = run_0_5(STATUS_OF_A_REPORT, json.dumps(update))
     assert needed == [True] * 7

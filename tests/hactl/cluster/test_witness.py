@@ -16,7 +16,7 @@ from fencing.port import Lun
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from hactl.background import Background
 from hactl.cli import render
-from hactl.cli.cluster import timing_rows
+from hactl.cli.show.timing import timing_rows
 from hactl.cluster import witness as module
 from hactl.cluster.witness import RECORD, Witness
 from hactl.config.settings import Config

@@ -7,7 +7,8 @@ import pytest
 from nodewatch import events as ev
 from nodewatch.config.timing import Timing
 from nodewatch.core import pace
-from nodewatch.ipc.view import FALLBACK_REASONS, FallbackView
+from nodewatch.ipc.details import FallbackView
+from nodewatch.ipc.view import FALLBACK_REASONS
 from tests.nodewatch.cluster_sim import SimNode, Simulation, new_state
 from tests.sim.conftest import take_shortcuts  # noqa: F401
 
