@@ -1,15 +1,13 @@
-"""Stores the backup settings of volumes, starts the runs that are due, and ends them when a volume leaves."""
+"""Stores the backup settings of volumes, gives each a schedule, and ends their runs when a volume leaves."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from hactl.api.directives import store_settings
-from hactl.background import Job
-from hactl.backup.progress import SRV, UNFINISHED, BackupMarkers, RunRecord
+from hactl.backup.problems import BACKUP_FAILED
+from hactl.backup.progress import SRV, BackupMarkers, RunRecord
 from hactl.backup.requests import (
     BACKUP_SUBJECT,
     FORGET,
@@ -20,37 +18,21 @@ from hactl.backup.requests import (
     ManageBackup,
     SetBackup,
 )
+from hactl.backup.schedule import BackupSchedule, latest_run
 from hactl.backup.settings import BackupSettings
-from hactl.config.directives import Directive
 from hactl.errors import RequestRefused
 from hactl.feature import Feature
 from hactl.node import Node
+from hactl.problems import Problem
 from hactl.protocol.handling import handler
 from hactl.protocol.nodes import DirectiveIssued
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep.step import step
 
-START_EVERY_S = 10.0
-RETRY_S, RETRY_MAX_S = 60.0, 3600.0
-FIRST_RUN_S = 2 * 86400
-"""A job that has not had its first success after this time is reported, even if a run is in progress."""
-
 
 def backup_of(uuid: str, kind: str) -> str:
     return f"{BACKUP_SUBJECT}{kind} {uuid}"
-
-
-@dataclass(slots=True)
-class BackupAttempts:
-    """The runs that this node has started under one `cause`, which is the volume's epoch and the settings' serial."""
-
-    cause: object
-    earlier_run: str = ""
-    """The run that had ended before. A move may have interrupted it, which is not a failure."""
-    wait_s: float = 0.0
-    active_s: float = 0.0
-    """When a run was last started, or was seen running."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -59,12 +41,13 @@ class BackupDriver(Feature):
 
     node: Node
     systemctl: Callable[..., Awaitable[None]]
-    _attempts: dict[tuple[str, str], BackupAttempts] = field(default_factory=dict)
-    _looking: set[tuple[str, str]] = field(default_factory=set)
+    _schedules: dict[tuple[str, str], BackupSchedule] = field(default_factory=dict)
+    """By the UUID of the volume, and the kind of backup."""
     _departed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
-        Job(self.node.jobs, "starting backups", self.start_due, START_EVERY_S)
+        context = self.node.volumes.node
+        context.checks = (*context.checks, self._failures)
 
     def subjects_of(self, volume_uuid: str) -> Iterable[str]:
         return [backup_of(volume_uuid, kind) for kind in KINDS]
@@ -100,7 +83,7 @@ class BackupDriver(Feature):
         if request.kind not in KINDS:
             raise RequestRefused("that kind of backup is unknown")
         record, markers = RunRecord(request.volume, request.kind), BackupMarkers(SRV / request.volume, request.kind)
-        run = await _latest_run(record)
+        run = await latest_run(record)
         if request.action == START and run.ident == request.after and not run.running:
             await self.systemctl("start", record.unit)
         elif request.action == FORGET:
@@ -109,7 +92,27 @@ class BackupDriver(Feature):
         return run
 
     def before_report(self) -> None:
-        """Ends the runs of departing volumes, because the mount of a run would keep the volume's disks in use."""
+        self._end_departed()
+        self._schedules = {key: each for key, each in self._schedules.items() if not each.volume.dropped}
+        for volume in self.node.volumes.seen.values():
+            for kind in KINDS if volume.runtime.machine.holding else ():
+                self._resume(volume, kind)
+
+    def _resume(self, volume: LocalVolume, kind: str) -> None:
+        subject = backup_of(uuid := volume.label.volume_uuid, kind)
+        if (uuid, kind) not in self._schedules:
+            schedule = BackupSchedule(volume, kind, lambda: self.node.directives[subject], self.systemctl)
+            self._schedules[uuid, kind] = schedule
+        self._schedules[uuid, kind].job.resume()
+
+    def _failures(self, volume: LocalVolume) -> Iterator[Problem]:
+        found = ((kind, self._schedules.get((volume.label.volume_uuid, kind))) for kind in sorted(KINDS))
+        texts = [f"its {kind} backup {each.attempts.failure}" for kind, each in found if each and each.attempts.failure]
+        if volume.served and texts:
+            yield BACKUP_FAILED("; ".join(texts))
+
+    def _end_departed(self) -> None:
+        """The mount of a run would keep the volume's disks in use."""
         gone = {name for name, volume in self.node.volumes.seen.items() if _has_departed(volume)}
         for name in gone - self._departed:
             self.node.background.start(self._end_all(name))
@@ -124,60 +127,7 @@ class BackupDriver(Feature):
         if record.read().running:
             await self.systemctl("stop", record.unit)
 
-    async def start_due(self) -> None:
-        """Nothing starts during a grace period. A volume whose disks hang delays no other one."""
-        for name, volume in self.node.volumes.seen.items():
-            for kind in KINDS if volume.runtime.machine.phase is VolumePhase.SERVING else ():
-                directive = self.node.directives[backup_of(volume.label.volume_uuid, kind)]
-                if not directive.on:
-                    volume.failed_backups.pop(kind, None)
-                elif (name, kind) not in self._looking:
-                    self._looking.add((name, kind))
-                    self.node.background.start(self._look(name, volume, kind, directive))
-
-    async def _look(self, name: str, volume: LocalVolume, kind: str, directive: Directive) -> None:
-        with self.node.background.attempt(f"starting the {kind} backup of volume {name}"), suppress(RequestRefused):
-            try:
-                await self._start_if_due(name, volume, kind, directive)
-            finally:
-                self._looking.discard((name, kind))
-
-    async def _start_if_due(self, name: str, volume: LocalVolume, kind: str, directive: Directive) -> None:
-        cause, clock = (volume.epoch, directive.serial), self.node.clock
-        attempts, run = self._attempts.get((name, kind)), await _latest_run(record := RunRecord(name, kind))
-        if attempts is None or attempts.cause != cause:
-            attempts = self._attempts[name, kind] = BackupAttempts(cause, "" if run.running else run.ident)
-            volume.failed_backups.pop(kind, None)
-        settings, now_unix_s = BackupSettings.of(directive), int(clock.unix_ms()) // 1000
-        if run.error and run.ident != attempts.earlier_run:
-            volume.failed_backups[kind] = "has failed"
-        elif now_unix_s - settings.since_unix_s > FIRST_RUN_S and volume.backups.get(kind) == 0:
-            volume.failed_backups.setdefault(kind, "has never succeeded")
-        elif not run.running:
-            volume.failed_backups.pop(kind, None)
-        if run.running:
-            attempts.active_s = clock.monotonic_s()
-        elif not await step(volume, lambda _: _is_due(name, kind, settings, now_unix_s)):
-            attempts.wait_s = 0.0
-        elif clock.monotonic_s() >= attempts.active_s + attempts.wait_s and record.read().ident == run.ident:
-            attempts.active_s = clock.monotonic_s()
-            attempts.wait_s = min(max(RETRY_S, 2 * attempts.wait_s), RETRY_MAX_S)
-            await self.systemctl("start", record.unit)
-
-
-async def _latest_run(record: RunRecord) -> BackupRun:
-    """The record is read again, because the run may have ended in order before systemd answered."""
-    run = record.read()
-    if run.running and not await asyncio.to_thread(record.process) and record.read() == run:
-        return replace(run, running=False, error="the run was killed")
-    return run
-
 
 def _has_departed(volume: LocalVolume) -> bool:
     machine = volume.runtime.machine
     return not machine.holding or machine.phase in (VolumePhase.LEAVING, VolumePhase.STUCK)
-
-
-def _is_due(name: str, kind: str, settings: BackupSettings, now_unix_s: int) -> bool:
-    markers = BackupMarkers(SRV / name, kind)
-    return markers.unix_s(UNFINISHED) is not None or settings.is_due(markers.last_success_unix_s(), now_unix_s)

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from hactl.problems import Problem
 from hactl.problems.kinds import WARNING, ProblemKind
-from hactl.volume.local import LocalVolume
 from hactl.volume.problems import Checks, VolumeScene
 
 DAY_S = 86400
@@ -21,13 +20,6 @@ BACKUP_FAILED = ProblemKind(
     "HactlBackupOld",
     advisory=True,
 )
-
-
-def failures(volume: LocalVolume) -> Iterator[Problem]:
-    if volume.served and volume.failed_backups:
-        texts = (f"its {job} backup {what}" for job, what in sorted(volume.failed_backups.items()))
-        yield BACKUP_FAILED("; ".join(texts))
-
 
 BACKUP_OLD = ProblemKind(
     "backup-old",
@@ -46,4 +38,4 @@ def ages(scene: VolumeScene) -> Iterator[Problem]:
             yield BACKUP_OLD(text, since_unix_s=unix_s + OLD_S)
 
 
-CHECKS = Checks(volume=(ages,), local=(failures,))
+CHECKS = Checks(volume=(ages,))

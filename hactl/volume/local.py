@@ -156,8 +156,6 @@ class LocalVolume:
     """When its newest snapshot was made; 0 = there is none."""
     pool: PoolUsage | None = None
     backups: dict[str, int] = field(default_factory=dict)
-    failed_backups: dict[str, str] = field(default_factory=dict)
-    """What has gone wrong with each backup job since its last success."""
     chores: dict[Chore, Job] = field(default_factory=dict)
     failed_chores: dict[str, str] = field(default_factory=dict)
     """These two have the work, and the failures, of `upkeep/chores.py`."""

@@ -6,6 +6,7 @@ from hactl.backup.requests import GetBackupSettings, SetBackup
 from hactl.backup.settings import BackupSettings
 from hactl.errors import HaError
 from hactl.protocol.history import GetHistory
+from hactl.protocol.placement import MoveVolume
 from hactl.protocol.volumes import RescanDisks
 
 from .scenario import scenario
@@ -17,7 +18,7 @@ SET, GET = SetBackup(volume="v1", kind="restic", private=SETTINGS.encode()), Get
 @pytest.fixture
 def cluster(monkeypatch):
     """No run is ever due, because the simulation has neither systemd nor files."""
-    monkeypatch.setattr("hactl.backup.driver._is_due", lambda *_: False)
+    monkeypatch.setattr("hactl.backup.schedule._is_due", lambda *_: False)
     with scenario(nodes=3) as made:
         yield made
 
@@ -36,6 +37,20 @@ def test_settings_from_any_node_reach_all_and_return_to_one_that_has_lost_them(c
     assert not cluster.has_logged("s3cret") and "s3cret" not in repr(history)
     assert cluster.call(primary, SetBackup(volume="v1", kind="restic")).changed
     assert cluster.call(other, GET) == {}
+
+
+def test_the_primary_looks_for_due_runs_while_the_volume_has_settings(cluster, monkeypatch):
+    looks = []
+    monkeypatch.setattr("hactl.backup.schedule._is_due", lambda *_: looks.append(cluster.world.current.host.name))
+    primary, (other, _) = cluster.serve()
+    cluster.call(other, SET)
+    cluster.until(lambda: looks == [primary.name])
+    cluster.call(other, MoveVolume(volume="v1", node=other.name))
+    cluster.run(15_000)
+    assert looks == [primary.name, other.name]
+    cluster.call(other, SetBackup(volume="v1", kind="restic"))
+    cluster.run(25_000)
+    assert len(looks) == 2
 
 
 def test_the_secrets_of_a_removed_volume_are_forgotten(cluster):

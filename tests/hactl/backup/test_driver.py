@@ -7,9 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from hactl.background import Background, JobOwner
-from hactl.backup import driver as backups
-from hactl.backup import progress
-from hactl.backup.driver import START_EVERY_S, BackupDriver, backup_of
+from hactl.backup import progress, schedule
+from hactl.backup.driver import BackupDriver, backup_of
 from hactl.backup.progress import UNFINISHED, BackupMarkers, RunRecord
 from hactl.backup.requests import BackupRun
 from hactl.backup.settings import DAY_S, BackupSettings
@@ -25,18 +24,27 @@ class Primary:
         self.markers = BackupMarkers(root / "v1", "restic")
         self.markers.root.mkdir()
         self.machine = SimpleNamespace(phase=VolumePhase.SERVING, holding=True)
+        clock = SimpleNamespace(monotonic_s=lambda: self.now_s, unix_ms=lambda: self.now_s * 1000)
+        background, context = Background(), SimpleNamespace(clock=clock, checks=())
         self.volume = SimpleNamespace(
-            runtime=SimpleNamespace(machine=self.machine), label=SimpleNamespace(volume_uuid="u"), epoch=1, backups={}
+            runtime=SimpleNamespace(machine=self.machine),
+            label=SimpleNamespace(volume="v1", volume_uuid="u"),
+            node=context,
+            jobs=JobOwner(background, is_open=False),
+            epoch=1,
+            backups={},
+            served=True,
+            dropped=False,
         )
-        self.volume.failed_backups = {}
         self.node = SimpleNamespace(
-            volumes=SimpleNamespace(seen={"v1": self.volume}),
+            volumes=SimpleNamespace(seen={"v1": self.volume}, node=context),
             directives=defaultdict(Directive),
-            background=Background(),
-            jobs=JobOwner(Background(), is_open=False),
-            clock=SimpleNamespace(monotonic_s=lambda: self.now_s, unix_ms=lambda: self.now_s * 1000),
+            background=background,
         )
         self.driver = BackupDriver(node=self.node, systemctl=self._systemctl)
+
+    def problems(self) -> list[str]:
+        return [problem.text for check in self.volume.node.checks for problem in check(self.volume)]
 
     def set(self, **settings) -> None:
         self.node.directives[backup_of("u", "restic")] = BackupSettings(**settings).stored()
@@ -50,10 +58,11 @@ class Primary:
 
     def run(self, seconds: int) -> list[float]:
         async def tick() -> None:
-            for _ in range(int(seconds / START_EVERY_S)):
-                await self.driver.start_due()
-                await asyncio.sleep(0)
-                self.now_s += START_EVERY_S
+            for _ in range(int(seconds / schedule.START_EVERY_S)):
+                self.driver.before_report()
+                for each in self.driver._schedules.values():
+                    await each.look()
+                self.now_s += schedule.START_EVERY_S
 
         self.started = []
         asyncio.run(tick())
@@ -72,7 +81,7 @@ def primary(tmp_path, monkeypatch):
     monkeypatch.setattr(asyncio, "to_thread", to_thread)
     monkeypatch.setattr(RunRecord, "process", lambda record: 4711)
     for name, value in (("SRV", tmp_path), ("step", step)):
-        monkeypatch.setattr(backups, name, value)
+        monkeypatch.setattr(schedule, name, value)
     monkeypatch.setattr(progress, "RUN", tmp_path)
     return Primary(tmp_path)
 
@@ -127,7 +136,7 @@ def test_a_run_ends_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(pr
 def test_a_killed_run_is_not_shown_as_running_or_complete(primary, monkeypatch):
     monkeypatch.setattr(RunRecord, "process", lambda record: 0)
     (record := RunRecord("v1", "restic")).write(BackupRun(ident="1", running=True))
-    assert asyncio.run(backups._latest_run(record)) == BackupRun(ident="1", error="the run was killed")
+    assert asyncio.run(schedule.latest_run(record)) == BackupRun(ident="1", error="the run was killed")
     primary.set()
     assert primary.run(10) == [0]
 
@@ -135,7 +144,7 @@ def test_a_killed_run_is_not_shown_as_running_or_complete(primary, monkeypatch):
 def test_a_run_that_ends_while_systemd_is_asked_was_not_killed(primary, monkeypatch):
     monkeypatch.setattr(RunRecord, "process", lambda record: record.write(BackupRun(ident="1")) or 0)
     (record := RunRecord("v1", "restic")).write(BackupRun(ident="1", running=True))
-    assert not asyncio.run(backups._latest_run(record)).error
+    assert not asyncio.run(schedule.latest_run(record)).error
 
 
 def test_a_failure_is_reported_through_the_retries_until_a_run_succeeds(primary, monkeypatch):
@@ -146,8 +155,8 @@ def test_a_failure_is_reported_through_the_retries_until_a_run_succeeds(primary,
     for run in (last[0], BackupRun(ident="1", error="no repository"), BackupRun(ident="2", running=True), BackupRun()):
         last[0] = run
         primary.run(10)
-        seen.append(dict(primary.volume.failed_backups))
-    assert seen == [{}, {"restic": "has failed"}, {"restic": "has failed"}, {}]
+        seen.append(primary.problems())
+    assert seen == [[], ["its restic backup has failed"], ["its restic backup has failed"], []]
 
 
 def test_a_first_run_that_never_ends_is_reported(primary, monkeypatch):
@@ -155,7 +164,7 @@ def test_a_first_run_that_never_ends_is_reported(primary, monkeypatch):
     primary.set(since_unix_s=MIDNIGHT_S)
     primary.volume.backups = {"restic": 0}
     primary.run(10)
-    assert primary.volume.failed_backups == {}
+    assert primary.problems() == []
     primary.now_s += 3 * DAY_S
     primary.run(10)
-    assert primary.volume.failed_backups == {"restic": "has never succeeded"}
+    assert primary.problems() == ["its restic backup has never succeeded"]
