@@ -43,6 +43,7 @@ class BackupDriver(Feature):
     systemctl: Callable[..., Awaitable[None]]
     _schedules: dict[tuple[str, str], BackupSchedule] = field(default_factory=dict)
     """By the UUID of the volume, and the kind of backup."""
+    _names: set[str] = field(default_factory=set)
     _departed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -112,8 +113,10 @@ class BackupDriver(Feature):
             yield BACKUP_FAILED("; ".join(texts))
 
     def _end_departed(self) -> None:
-        """The mount of a run would keep the volume's disks in use."""
-        gone = {name for name, volume in self.node.volumes.seen.items() if _has_departed(volume)}
+        """The mount of a run would keep the volume's disks in use. A run keeps the name that it began with."""
+        seen = self.node.volumes.seen
+        self._names.update(seen)
+        gone = {name for name in self._names if name not in seen or _has_departed(seen[name])}
         for name in gone - self._departed:
             self.node.background.start(self._end_all(name))
         self._departed = gone

@@ -62,6 +62,7 @@ class Primary:
                 self.driver.before_report()
                 for each in self.driver._schedules.values():
                     await each.look()
+                await asyncio.sleep(0)
                 self.now_s += schedule.START_EVERY_S
 
         self.started = []
@@ -131,6 +132,20 @@ def test_a_run_ends_when_the_volume_leaves_but_not_while_its_disk_is_in_doubt(pr
     RunRecord("v1", "offsite").write(BackupRun(ident="1", running=True))
     asyncio.run(scene())
     assert ended == [(VolumePhase.LEAVING, "stop", "hactl-offsite@v1.service")]
+
+
+def test_a_run_ends_when_its_volume_is_renamed(primary):
+    ended = []
+
+    async def systemctl(*words):
+        ended.append(words)
+
+    primary.driver.systemctl = systemctl
+    primary.run(10)
+    RunRecord("v1", "restic").write(BackupRun(ident="1", running=True))
+    primary.node.volumes.seen = {"db": primary.volume}
+    primary.run(20)
+    assert ended == [("stop", "hactl-backup@v1.service")]
 
 
 def test_a_killed_run_is_not_shown_as_running_or_complete(primary, monkeypatch):
