@@ -7,7 +7,7 @@ import errno
 import platform
 import struct
 
-from fs.kernel._libc import syscall
+from fs.shared._libc import syscall
 
 SET, EXIT = 0xB7, 0x95
 _SYSCALL = {"x86_64": 321, "aarch64": 280, "riscv64": 280, "ppc64le": 361, "s390x": 351}

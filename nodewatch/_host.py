@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import suppress
 
-from fs.kernel import _libc
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 

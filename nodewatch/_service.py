@@ -20,6 +20,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
+from fs.shared.decode import structure
 from nodewatch import events as ev
 from nodewatch._host import StartError, clock_ms, enable_realtime, notify_systemd
 from nodewatch._key_file import read_keys
@@ -30,7 +31,6 @@ from nodewatch.config.text import BYTES_MAX, BadText, decoded
 from nodewatch.consensus._stable import StableFile, StableWriter
 from nodewatch.consensus.membership import Change, ChangeRefused, change_from
 from nodewatch.core.watch import NodeWatch
-from nodewatch.decode import structure
 from nodewatch.engines._builtin import BuiltinEngine
 from nodewatch.engines._corosync import CorosyncEngine
 from nodewatch.engines._interface import Engine, EngineRefused, EngineUnreachable

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
+from fs.shared.decode import FromAnyRelease
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.consensus.membership import Change
 from nodewatch.consensus.stable import Stable
-from nodewatch.decode import FromAnyRelease
 from nodewatch.liveness.disks import VolumeDisks
 from nodewatch.wire.heartbeat import LunClaim
 from nodewatch.witness.rules import RaceCall

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 from fencing.errors import is_shortage
-from fs.mount import _dm
+from fs.shared import _dm
 
 SYS_BLOCK = Path("/sys/class/block")
 _MULTIPATH = "mpath-"

@@ -27,7 +27,7 @@ from fencing.devices._sgutils import SgPort
 from fencing.errors import NotDelivered, OutcomeUnknown
 from fencing.model import show_key
 from fencing.port import READS, ForwardingPort, ReservationPort
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
 
 RUN = Path("/run/hactl")
 ANSWER_S = 1.5

@@ -18,8 +18,8 @@ from concurrent.futures import Future
 from ipaddress import IPv4Address
 
 from fs.address import frames
-from fs.kernel import _libc
 from fs.kernel.threads._background import BackgroundThread
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 

@@ -31,9 +31,9 @@ from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import LINK
 from fs.address.links.parents import ambiguity, best_parents
 from fs.errors import NotPossible
-from fs.kernel import _libc
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from fs import peers
-from fs.kernel import _libc
 from fs.kernel._record import Record
 from fs.kernel.record import Room, split_room
 from fs.peers import Seen, TcpPeer
+from fs.shared import _libc
 
 _IPV6_COUNTS = "/proc/thread-self/net/sockstat6"
 

@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 from fs.address.frames import icmp
 from fs.address.links._interfaces import IFF_RUNNING, IFF_UP, name_and_flags, with_addresses
-from fs.kernel._libc import attach_filter
 from fs.kernel._netlink import NetlinkSocket
+from fs.shared._libc import attach_filter
 
 HANDSHAKE_S = 4.0
 """TCP sends at least three SYNs in this time."""

@@ -19,9 +19,9 @@ from pathlib import Path
 
 from fs import peers
 from fs.kernel._directory import open_below
-from fs.kernel._libc import Descriptor
 from fs.nfs.tracking.recorded import HASH_BYTES_MAX, NAME_BYTES_MAX
 from fs.peers import Seen
+from fs.shared._libc import Descriptor
 
 _DIRECTORY = ".ha"
 _DATABASE = "main.sqlite"

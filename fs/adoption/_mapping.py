@@ -16,7 +16,8 @@ from fs.adoption.layout import DataLayout
 from fs.errors import NotPossible
 from fs.kernel._device import kernel_name, retry_busy
 from fs.kernel._tools import load_modules
-from fs.mount import _dm, superblock
+from fs.mount import superblock
+from fs.shared import _dm
 
 SYS_BLOCK = Path("/sys/class/block")
 LINKS = Path("/dev/hactl")

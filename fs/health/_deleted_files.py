@@ -8,11 +8,12 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.kernel import _device, _libc, mountinfo
+from fs.kernel import _device, mountinfo
 from fs.kernel.mountinfo import Mount
 from fs.mount._mount import SRV
 from fs.nfs._inodes import open_inode
 from fs.nfs._nfsd import RUN
+from fs.shared import _libc
 
 _ADDRESS = re.compile(r'^address: "\[?(.*?)\]?:\d+"$', re.MULTILINE)
 _OPEN = re.compile(

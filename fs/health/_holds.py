@@ -7,7 +7,7 @@ from pathlib import Path
 
 from fs.health import _space
 from fs.kernel._device import kernel_name
-from fs.kernel._libc import try_read_text
+from fs.shared._libc import try_read_text
 
 
 def hold_below(device: str) -> str | None:

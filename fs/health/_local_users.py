@@ -15,7 +15,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from fs.kernel import _device, _libc
+from fs.kernel import _device
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 

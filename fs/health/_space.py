@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from fs.kernel._device import kernel_name
-from fs.mount import _dm
 from fs.mount.durability._kernel_log import LOG
+from fs.shared import _dm
 
 SYS_BLOCK = Path("/sys/class/block")
 _FULL_POOL = re.compile(r"thin-pool \d+ ((\d+)/\2 |.* out_of_data_space )")

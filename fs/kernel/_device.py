@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from fs.errors import Busy
-from fs.kernel import _libc, mountinfo
+from fs.kernel import mountinfo
+from fs.shared import _libc
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.kernel._libc import Descriptor
+from fs.shared._libc import Descriptor
 
 _UNFINISHED = stat.S_ISVTX
 """Marks a new directory. The sticky bit has no other use on an empty directory that only its owner may write to."""

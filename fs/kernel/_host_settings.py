@@ -7,8 +7,8 @@ import threading
 import time
 from pathlib import Path
 
-from fs.kernel import _libc
 from fs.kernel.host_settings import HostSetting
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 _SHARED_S = 0.25

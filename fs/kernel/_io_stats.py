@@ -27,8 +27,8 @@ from functools import lru_cache
 from pathlib import Path
 
 from fs.kernel._device import device_number
-from fs.kernel._libc import Descriptor, read_text
 from fs.kernel.host_settings import IO_STATS, PASSTHROUGH_STATS
+from fs.shared._libc import Descriptor, read_text
 
 SYS = Path("/sys")
 RECORDER_IO = Path("/run/hactl/recorder-io")

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from fs.errors import Tolerated
-from fs.kernel import _libc
+from fs.shared import _libc
 
 NOTE = "trusted.hactl.lent-mode"
 _NOTED = struct.Struct("<HHi")

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from fs.errors import NotConfirmed
-from fs.kernel import _libc
+from fs.shared import _libc
 
 _STOP_WITHIN_S = 5.0
 _SLOW_FACTOR = 6

@@ -10,9 +10,10 @@ import os
 from collections.abc import Iterator
 
 from fs.errors import Tolerated
-from fs.kernel import _libc, record
+from fs.kernel import record
 from fs.kernel._io_stats import own_io
 from fs.kernel.record import BLOCK_BYTES, COPIES, Room, Written
+from fs.shared import _libc
 
 
 class Record:

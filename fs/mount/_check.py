@@ -14,9 +14,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from fs.errors import FsError
-from fs.kernel import _libc
 from fs.mount import superblock
 from fs.mount.superblock import CheckOutcome
+from fs.shared import _libc
 
 _BLKFLSBUF = 0x1261
 _DAMAGE = (errno.EUCLEAN, errno.EBADMSG, errno.EINVAL, errno.EIO)

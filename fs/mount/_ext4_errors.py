@@ -11,7 +11,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from fs.kernel import _device, _libc
+from fs.kernel import _device
+from fs.shared import _libc
 
 CONTINUE = "errors=continue"
 _CORRUPTION = (4, 5)

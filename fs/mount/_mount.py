@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, NotPossible, Tolerated
-from fs.kernel import _device, _io_stats, _libc, mountinfo
+from fs.kernel import _device, _io_stats, mountinfo
 from fs.kernel._directory import ensure_directory
 from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import superblock
@@ -24,6 +24,7 @@ from fs.mount._ext4_errors import CONTINUE, Ext4Errors
 from fs.mount.durability import _flusher, journal, mount_options, policy
 from fs.mount.durability._journal import Ext4Journal, XfsLog
 from fs.rules.access import new_owner
+from fs.shared import _libc
 
 SRV = Path("/srv")
 

@@ -15,10 +15,10 @@ from pathlib import Path
 from posixpath import join
 
 from fs.errors import Tolerated
-from fs.kernel import _libc
 from fs.kernel._directory import open_below
-from fs.kernel._libc import PROJECT_INHERIT, project_of, set_attributes
 from fs.rules.table import PROJECTS, project_for
+from fs.shared import _libc
+from fs.shared._libc import PROJECT_INHERIT, project_of, set_attributes
 
 STEP_S = 0.3
 """Long work returns after this time, so that a planned move need not wait for all of it."""

@@ -11,14 +11,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, NotPossible, Tolerated
-from fs.kernel import _device, _libc, mountinfo
+from fs.kernel import _device, mountinfo
 from fs.kernel._mode_loans import without_loans
 from fs.kernel._tools import run
 from fs.model import VolumeSpec
-from fs.mount import _dm, snapshots, superblock
+from fs.mount import snapshots, superblock
 from fs.mount._mount import SRV, read_superblock
 from fs.mount.durability import mount_options
 from fs.mount.snapshots import Group, Snapshot
+from fs.shared import _dm, _libc
 from fs.stack import Stack, is_lower
 
 MAKE_WITHIN_S = 30.0

@@ -8,10 +8,10 @@ import os
 import pwd
 import socket
 
-from fs.kernel._libc import LIBC
 from fs.names import _idmap, _sources
 from fs.names.subjects import Fact, IdentityKind, LookupResult, about_host
 from fs.rules.table import client_address
+from fs.shared._libc import LIBC
 
 _NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA, errno.EBUSY)
 """getaddrinfo(3) reports EBUSY if it gets to a last source that is not installed."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from fs.kernel._libc import LIBC
+from fs.shared._libc import LIBC
 
 _CONFIG = Path("/etc/nsswitch.conf")
 _REMOTE = frozenset(("dns", "hesiod", "ldap", "nis", "nisplus", "compat", "sss", "winbind", "resolve"))

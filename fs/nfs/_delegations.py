@@ -20,10 +20,10 @@ import stat
 import time
 from collections.abc import Callable, Collection
 
-from fs.kernel._libc import Descriptor
 from fs.model import Exportable, Mounted
 from fs.nfs._inodes import open_inode
 from fs.nfs.clients import Client
+from fs.shared._libc import Descriptor
 
 _POLL_S = 0.05
 _CLIENTS_NAMED = 3

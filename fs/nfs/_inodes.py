@@ -8,7 +8,7 @@ import os
 import struct
 
 from fs.errors import Tolerated
-from fs.kernel import _libc
+from fs.shared import _libc
 
 _FILEID_INO32_GEN, _XFS_FILEID_INO64_GEN = 0x01, 0x81
 _XFS_BULKSTAT = 0x8040587F  # XFS_IOC_BULKSTAT, since Linux 5.3

@@ -15,7 +15,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fs.kernel import _libc, mountinfo
+from fs.kernel import mountinfo
 from fs.kernel._device import mounts
 from fs.kernel._host_settings import HOST
 from fs.kernel._tools import load_modules
@@ -24,6 +24,7 @@ from fs.model import NFS_VERSIONS, VolumeSpec
 from fs.nfs import clients, grace
 from fs.nfs.clients import Client
 from fs.peers import NFS_PORT
+from fs.shared import _libc
 
 RUN = Path("/run/hactl/nfs")
 CONNECTIONS_MAX = 8192

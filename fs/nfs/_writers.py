@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from pathlib import Path
 
-from fs.kernel._libc import try_read_text
+from fs.shared._libc import try_read_text
 
 _ENTRY = re.compile(r"\t[^@\s]+@(\S+)\t\d+\n(?:\t.*\n)*?\tio_write: (\d+)")
 

@@ -21,10 +21,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from fs.shared.decode import structure
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.codec import SAME_VERSION, DaemonRequest, RootRequest, encode
 from hactl.protocol.handling import Handler
-from nodewatch.decode import structure
 from nodewatch.ipc._server import peer_uid
 
 Verbs = Mapping[type[DaemonRequest[object]], Handler]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from fs.kernel._libc import memfd_create
+from fs.shared._libc import memfd_create
 from hactl.backup.settings import BackupSettings, SshHost
 from hactl.errors import HaError
 

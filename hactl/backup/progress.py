@@ -12,7 +12,7 @@ import subprocess
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
 from hactl.backup.requests import UNITS, BackupRun
 from hactl.errors import HaError
 from hactl.protocol.codec import decode

@@ -14,11 +14,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from fs.shared.decode import structure
 from hactl.backup.requests import RESTIC
 from hactl.config import secrets
 from hactl.config.directives import DirectiveValue
 from hactl.errors import CommandFailed, Exit
-from nodewatch.decode import structure
 
 DAY_S = 86_400
 KEEP_MAX = 64

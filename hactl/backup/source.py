@@ -12,9 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from fs.kernel import _libc, mountinfo
+from fs.kernel import mountinfo
 from fs.mount import superblock
 from fs.mount.snapshots import made_unix_s
+from fs.shared import _libc
 from hactl.backup.progress import RUN, SRV, BackupMarkers
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call

@@ -16,8 +16,8 @@ import zlib
 from dataclasses import dataclass, field
 from typing import Any
 
+from fs.shared.decode import DecodeError, structure
 from hactl.cluster.messages import MessageError
-from nodewatch.decode import DecodeError, structure
 
 WHOLE_BYTES_MAX = 40_000
 FRAGMENT_CHARS = 48_000

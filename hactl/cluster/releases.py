@@ -11,10 +11,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
+from fs.shared.decode import structure
 from hactl import __version__
 from hactl.file_thread import FileThread
-from nodewatch.decode import structure
 
 
 class Releases:

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from nodewatch.decode import structure
+from fs.shared.decode import structure
 
 _DEFAULTS: Mapping[str, Any] = {
     "term": 0, "number": 0, "on": False, "by": "", "until_unix_ms": 0, "power": False, "boot": "", "generation": 0,

@@ -20,11 +20,11 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from fs.shared.decode import structure
 from hactl.config.directives import NO_DIRECTIVE, Directive
 from hactl.errors import HaError
 from hactl.file_thread import FileThread
 from nodewatch.consensus import _reserved_file
-from nodewatch.decode import structure
 
 _log = logging.getLogger(__name__)
 

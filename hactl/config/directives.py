@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Self
 
+from fs.shared.decode import DecodeError, FromAnyRelease, structure
 from hactl.config.directive_format import ENVELOPE, checked, fields_of, rank, value_of
-from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 MAINTENANCE = "maintenance"
 VOLUME_SUBJECT = "volume "

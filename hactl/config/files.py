@@ -18,7 +18,7 @@ import tomlkit
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import AoT, Table
 
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
 from hactl.config.editable import edit_settings
 from hactl.config.settings import Config, read_text
 from hactl.errors import ConfigFileError

@@ -22,10 +22,10 @@ from typing import Any, TypeVar
 
 from fs.address.frames import ETH_IPV4, ETH_IPV6, ICMP, ICMPV6, IpAddress
 from fs.address.links.parents import best_parents
-from fs.kernel import _libc
+from fs.shared import _libc
+from fs.shared.decode import structure
 from hactl.doctor.packets import EchoQuery, NeighbourQuery
 from hactl.doctor.reach import LINKS_AT_ONCE, LinkFacts, LinkTest, NeighbourFacts
-from nodewatch.decode import structure
 
 TRIES = 3
 TRY_S = 0.4

@@ -16,10 +16,10 @@ from enum import StrEnum
 from fs.address.frames import IpAddress
 from fs.address.links.parents import ambiguity, names_on
 from fs.model import interfaces
+from fs.shared.decode import FromAnyRelease
 from hactl.doctor.rules import HostFinding, Hosts, Weight
 from hactl.protocol.codec import convert
 from hactl.protocol.status import VolumeStatus
-from nodewatch.decode import FromAnyRelease
 
 LINKS_AT_ONCE = 32
 """The facts of so many links fit into one message between nodes."""

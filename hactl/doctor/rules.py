@@ -11,13 +11,13 @@ from functools import partial
 
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
+from fs.shared.decode import FromAnyRelease
 from hactl.config.local_disks import is_local
 from hactl.config.timing_profiles import GUEST_COMMAND, GUEST_RISK
 from hactl.doctor import packages
 from hactl.protocol.status import CLONES_REMEDY, VolumeStatus, clones_problem
 from hactl.volume.storage.io_timeouts import MARGIN_S
 from nodewatch.config.cluster import STORAGE_PAUSE_S
-from nodewatch.decode import FromAnyRelease
 
 STATE_MB_LOW = 64
 PARSER_ID = 65533

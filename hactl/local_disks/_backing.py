@@ -17,14 +17,14 @@ from pathlib import Path
 from fencing.devices._disk import MIB, is_called
 from fencing.devices._partitions import blank, run_tool
 from fencing.label import NO_MEMBER, Label
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
+from fs.shared.decode import structure
 from hactl.config.local_disks import RANDOM_DIGITS, WWID_PREFIX, is_local
 from hactl.errors import HaError, RequestRefused
 from hactl.local_disks.requests import ClaimDisk
 from hactl.volume.storage.erasure._overlap import overlapping, read_label
 from hactl.volume.storage.erasure.contents import read_contents
 from hactl.volume.storage.erasure.rules import NeededDisks
-from nodewatch.decode import structure
 
 WITNESS_BYTES = 8 * MIB
 STABLE_NAMES = Path("/dev/disk/by-id")

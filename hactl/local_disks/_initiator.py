@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from fencing.devices._partitions import missing_tool, run_tool
-from fs.kernel._atomic_file import write_atomic
-from fs.kernel._libc import read_text, try_read_text
+from fs.shared._atomic_file import write_atomic
+from fs.shared._libc import read_text, try_read_text
 from hactl.config.local_disks import PORT
 from hactl.errors import HaError
 from hactl.local_disks import plan

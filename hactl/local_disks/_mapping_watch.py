@@ -14,7 +14,7 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from fs.kernel._libc import inotify_add_watch, inotify_init
+from fs.shared._libc import inotify_add_watch, inotify_init
 from hactl.local_disks.plan import wwid_of
 
 _log = logging.getLogger(__name__)

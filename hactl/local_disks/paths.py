@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from fs.shared.decode import FromAnyRelease
 from hactl.config.local_disks import PORT
-from nodewatch.decode import FromAnyRelease
 
 
 class PathCheck(StrEnum):

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
+from fs.shared.decode import FromAnyRelease
 from hactl.cluster.messages import ProblemReport
 from hactl.config.directives import Directive, DirectiveValue
-from nodewatch.decode import FromAnyRelease
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

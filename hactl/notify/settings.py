@@ -7,11 +7,11 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from fs.shared.decode import structure
 from hactl.config.directives import DirectiveValue
 from hactl.config.secrets import is_plain_http
 from hactl.errors import CommandFailed, Exit
 from hactl.notify.requests import HEARTBEAT, MAIL, WEBHOOK
-from nodewatch.decode import structure
 
 STARTTLS, IMPLICIT, NO_TLS = "starttls", "implicit", "none"
 PORTS = {STARTTLS: 587, IMPLICIT: 465, NO_TLS: 25}

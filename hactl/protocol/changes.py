@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, field, fields
 
 from fencing.label import ADAPTIVE
 from fencing.settings import PLACEMENT, SettingChanges
-from nodewatch.decode import FromAnyRelease
+from fs.shared.decode import FromAnyRelease
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

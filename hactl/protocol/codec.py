@@ -1,6 +1,6 @@
 """The base classes of requests and replies, and their JSON form. Pure.
 
-`nodewatch.decode` is not used here, because importing cattrs would add half to the start-up time of `hactl status`.
+`fs.shared.decode` is not used here, because importing cattrs would add half to the start-up time of `hactl status`.
 Replies come from hactld, so their structure is checked and their plain values are not.
 
 A field whose JSON name is a keyword of Python ends with an underscore, as `from_` does.

@@ -12,7 +12,8 @@ from functools import partial
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
+from fs.shared.decode import structure
 from hactl.background import Job, JobOwner
 from hactl.cluster.history.store import History
 from hactl.cluster.members import ClusterFacts
@@ -26,7 +27,6 @@ from hactl.storage_checks import _reads, exercise
 from hactl.storage_checks.exercise import GOOD, ExerciseRecord, ExerciseResult, Swap
 from hactl.volume.timeline import HostClock
 from nodewatch.config.options import Exercise
-from nodewatch.decode import structure
 
 _log = logging.getLogger(__name__)
 

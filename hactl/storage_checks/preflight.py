@@ -16,10 +16,10 @@ from fencing.preflight.node_acts import ActReply
 from fencing.preflight.plan import PreflightOptions, run_preflight
 from fencing.preflight.promises import Finding, Verdict, named, worst
 from fencing.preflight.shared_device import ActResult, NodeAct, SharedDevice
+from fs.shared.decode import structure
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.codec import convert
 from hactl.storage_checks.results import PreflightResult
-from nodewatch.decode import structure
 
 ACT_S = 40.0
 ACTS_S = {"read": 90.0, "flood-end": 120.0, "check": 90.0, "begin": 60.0, "end": 60.0, "leave": 90.0}

@@ -14,9 +14,9 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from fencing.preflight.promises import StoragePromise, Verdict
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
+from fs.shared.decode import DecodeError, structure
 from hactl.errors import HaError, RequestRefused
-from nodewatch.decode import DecodeError, structure
 
 PROMISES_CHARS_MAX = 200
 

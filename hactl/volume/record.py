@@ -18,11 +18,11 @@ from pathlib import Path
 
 from fencing.label import Label, from_json, to_json
 from fencing.mirror import annex
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
+from fs.shared.decode import DecodeError, structure
 from hactl.cluster.messages import ORDER_NONE, OrderNumber
 from hactl.errors import HaError
 from nodewatch.consensus import _reserved_file
-from nodewatch.decode import DecodeError, structure
 
 _PROBE = "hactld writes this now and then, to see whether it can\n"
 

@@ -8,10 +8,10 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from fs.shared.decode import converter, structure
 from hwlab.errors import LabError
 from hwlab.machines.topology import Topology
 from hwlab.paths import LogFunction, locked, state_dir, state_root
-from nodewatch.decode import converter, structure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

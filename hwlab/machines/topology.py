@@ -15,12 +15,12 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from fs.shared.decode import DecodeError, converter, structure
 from hactl.config.notation import as_wwid
 from hwlab.errors import TopologyError
 from hwlab.paths import PACKAGE_DIR
 from hwlab.scripts.seen_disk import lio_wwid
 from nodewatch.config.text import BYTES_MAX, BadText, decoded, tables
-from nodewatch.decode import DecodeError, converter, structure
 
 TOPOLOGY_DIR = PACKAGE_DIR / "topologies"
 MGMT = "mgmt"

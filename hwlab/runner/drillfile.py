@@ -9,12 +9,12 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Literal, Self, get_args
 
+from fs.shared.decode import DecodeError, converter, structure
 from hwlab.checker.history import DrillRole, ExpectedOutcome, KernelDetection
 from hwlab.cluster.faults import FAULTS, REPAIRS
 from hwlab.errors import PreconditionError
 from hwlab.paths import PACKAGE_DIR
 from nodewatch.config.text import BadText, decoded, tables
-from nodewatch.decode import DecodeError, converter, structure
 
 FOLDER = PACKAGE_DIR / "drills"
 ConditionName = Literal[

@@ -17,8 +17,8 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.kernel._atomic_file import flush_directory
-from fs.kernel._libc import exchange
+from fs.shared._atomic_file import flush_directory
+from fs.shared._libc import exchange
 
 BLOCK_BYTES = 4096
 _NOTHING_TO_EXCHANGE = (errno.ENOENT, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)

@@ -62,12 +62,12 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, TypedDict
 
+from fs.shared.decode import DecodeError, FromAnyRelease, structure
 from nodewatch.config import links
 from nodewatch.config.cluster import BUILTIN, Addresses, ClusterConfig, NodeConfig
 from nodewatch.config.options import Wrong
 from nodewatch.config.rules import read_table
 from nodewatch.config.timing import LIVE_SETTINGS, BridgeTiming, Timing
-from nodewatch.decode import DecodeError, FromAnyRelease, structure
 from nodewatch.wire.heartbeat import NodeStatus
 
 DIGEST_BYTES = 8

@@ -7,8 +7,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 
+from fs.shared.decode import FromAnyRelease, structure
 from nodewatch.consensus.membership import Accepted
-from nodewatch.decode import FromAnyRelease, structure
 
 FORMAT = 1
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from fs.kernel._libc import LIBC
+from fs.shared._libc import LIBC
 from nodewatch.engines._interface import EngineUnreachable
 from nodewatch.engines.corosync import Facts, Totem
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from nodewatch.decode import structure
+from fs.shared.decode import structure
 from nodewatch.ipc.view import View
 from nodewatch.liveness.disks import VolumeDisks
 

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from fs.shared.decode import converter, structure
 from nodewatch import events as ev
-from nodewatch.decode import converter, structure
 from nodewatch.wire.heartbeat import LunClaim
 
 EPOCH_MAX = (1 << 32) - 1

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypedDict
 
+from fs.shared.decode import FromAnyRelease
 from nodewatch.consensus.membership import AcceptedView
-from nodewatch.decode import FromAnyRelease
 from nodewatch.ipc.details import FallbackView, ProbeView
 from nodewatch.lease.gates import GateState
 

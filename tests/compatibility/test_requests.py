@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from fs.shared.decode import structure
 from hactl.backup.requests import ManageBackup
 from hactl.cluster import messages
 from hactl.local_disks.requests import CheckClosedSessions, ClaimDisk
@@ -14,7 +15,6 @@ from hactl.protocol.nodes import RunTrial
 from hactl.protocol.placement import MoveVolume
 from hactl.protocol.volumes import EvictClient, GetClients, ProbeFromNode, RelayCommand, SetVolume, WriteStop
 from hactl.snapshots.requests import ManageSnapshots
-from nodewatch.decode import structure
 from tests.compatibility import previous_release
 
 CHANGES = (

@@ -19,6 +19,7 @@ from fs.mount.thin.stored import decode_notes, find_catalog
 from fs.nfs.tracking import recorded
 from fs.nfs.v3.monitored import Monitored
 from fs.rules.syntax import table_of
+from fs.shared.decode import structure
 from hactl.backup.driver import backup_of
 from hactl.backup.settings import BackupSettings
 from hactl.cluster.history.store import History
@@ -42,7 +43,6 @@ from nodewatch.config._identity import this_node
 from nodewatch.config.parser import parse_config
 from nodewatch.consensus import stable
 from nodewatch.consensus.membership import change_from
-from nodewatch.decode import structure
 from tests.hactl.conftest import PromptFiles
 
 STORED = Path(__file__).parent / "stored"

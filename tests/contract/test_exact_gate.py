@@ -14,9 +14,9 @@ from pyroute2.netlink import rtnl
 from fs.address import _filters
 from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
-from fs.kernel import _libc
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import VolumeSpec
+from fs.shared import _libc
 from nodewatch._host import clock_ms
 from nodewatch.lease import _filter
 from nodewatch.lease._gate import BadGate, Gate, HeldGates

@@ -20,10 +20,10 @@ from random import Random
 
 sys.path.insert(0, "/usr/lib/hactl")
 
-from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror.model import CLEAR_S, Bitmap, BlockState, LegCondition
+from fs.shared import _dm
 from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy
 from hactl.volume.storage.mirror.rescue import Rescue
 

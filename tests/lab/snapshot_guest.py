@@ -8,9 +8,9 @@ import time
 from functools import partial
 
 sys.path.insert(0, "/usr/lib/hactl")
-from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.thin.stored import find_catalog
+from fs.shared import _dm
 
 moment, uuid, *command = sys.argv[1:]
 prefix = f"hactl_thin_{uuid.replace('-', '')[:16]}-"

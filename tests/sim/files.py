@@ -139,7 +139,7 @@ def must_take(path: SimPath, *, allocates: bool = True) -> None:
 
 
 def write(path: SimPath, text: str, *, stable: bool, mode: int = 0) -> None:
-    """Stands in for `fs.kernel._atomic_file.write_atomic`. Takes time only in a worker."""
+    """Stands in for `fs.shared._atomic_file.write_atomic`. Takes time only in a worker."""
     must_take(path)
     _store(path, text, stable=stable)
 

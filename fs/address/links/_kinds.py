@@ -18,8 +18,8 @@ from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, rtnl
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs.kernel import _libc
 from fs.kernel._netlink import NetlinkSocket
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 

@@ -18,8 +18,8 @@ from fs.address import frames
 from fs.address._namespace import Link, Namespace
 from fs.address.frames import IpAddress
 from fs.address.links import _interfaces, _kinds
-from fs.kernel import _libc
 from fs.model import LinkAnswers
+from fs.shared import _libc
 
 _FRAMES_MAX = 256
 _CLIENTS_MAX = 64

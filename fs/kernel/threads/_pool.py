@@ -18,7 +18,7 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, ParamSpec, TypeVar
 
-from fs.kernel import _libc
+from fs.shared import _libc
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -7,9 +7,9 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from fs.kernel import _libc
 from fs.kernel.threads._periodic import JOBS
 from fs.mount.durability.policy import count_nfs3_calls, count_operations
+from fs.shared import _libc
 
 POLL_S = 0.05
 

@@ -11,7 +11,6 @@ import struct
 import time
 from pathlib import Path
 
-from fs.kernel import _libc
 from fs.kernel._device import ioctl, kernel_name
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
@@ -20,6 +19,7 @@ from fs.mount import superblock
 from fs.mount.durability import _xfs_replay, journal
 from fs.mount.durability._kernel_log import LOG
 from fs.mount.durability.journal import Backlog, Commits
+from fs.shared import _libc
 
 JBD2 = Path("/proc/fs/jbd2")
 EXT4 = Path("/proc/fs/ext4")

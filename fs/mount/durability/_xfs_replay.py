@@ -16,9 +16,9 @@ import struct
 from contextlib import suppress
 
 from fs.errors import FsError
-from fs.kernel import _libc
 from fs.kernel._tools import load_modules
 from fs.mount.durability import xfs_log
+from fs.shared import _libc
 
 _CONTROL = "/dev/loop-control"
 _GET_FREE, _CONFIGURE = 0x4C82, 0x4C0A  # LOOP_CONFIGURE exists since Linux 5.8.

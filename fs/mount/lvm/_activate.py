@@ -7,9 +7,10 @@ import mmap
 import os
 from functools import partial
 
-from fs.kernel._libc import Descriptor
-from fs.mount import _dm, _udev
+from fs.mount import _udev
 from fs.mount.lvm import on_disk, tables
+from fs.shared import _dm
+from fs.shared._libc import Descriptor
 from fs.stack import Stack
 
 _BLOCK = 4096

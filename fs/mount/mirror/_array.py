@@ -18,11 +18,11 @@ from pathlib import Path
 
 from fs.errors import Tolerated
 from fs.kernel._device import device_number, retry_busy
-from fs.kernel._libc import read_text
-from fs.mount import _dm
 from fs.mount.mirror._bitmaps import BitmapArea
 from fs.mount.mirror._layers import LegLayers
 from fs.mount.mirror.model import BITMAP_BYTES, CLEAR_S, LARGE_BITMAP_BYTES, Bitmap, ranges
+from fs.shared import _dm
+from fs.shared._libc import read_text
 
 TOP = ("data", "records")
 BUSY_S = 3.0

@@ -12,8 +12,8 @@ import os
 from contextlib import suppress
 from dataclasses import dataclass
 
-from fs.kernel._libc import Descriptor
 from fs.mount.mirror.model import BITMAP_BYTES, BLOCK_BYTES, MOVED, Bitmap
+from fs.shared._libc import Descriptor
 
 BITMAP_AT = 4096
 """On a leg device, in bytes. md accepts no bitmap at 0."""

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from itertools import chain
 
 from fs.kernel._device import device_number, mounts
-from fs.kernel._libc import Descriptor, ioctl_in_place
 from fs.kernel.mountinfo import Mount
 from fs.mount.mirror.model import BLOCK_BYTES
+from fs.shared._libc import Descriptor, ioctl_in_place
 
 _GETFSMAP = 0xC0C0583B
 _HEAD = struct.Struct("=4I48x")

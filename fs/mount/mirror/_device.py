@@ -29,9 +29,8 @@ from pathlib import Path
 
 from fs.errors import Tolerated
 from fs.kernel._device import device_number, has_write_cache, kernel_name
-from fs.kernel._libc import read_text
 from fs.kernel._tools import load_modules
-from fs.mount import _dm, _udev
+from fs.mount import _udev
 from fs.mount.mirror import _growth
 from fs.mount.mirror._array import TOP, MdArray, admit_first_writes
 from fs.mount.mirror._bad_blocks import BadBlocks
@@ -44,6 +43,8 @@ from fs.mount.mirror._shield import Shield
 from fs.mount.mirror._watch import DeviceWatch, connection_states
 from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo, leg_order
 from fs.mount.thin._owners import LayeredOwners
+from fs.shared import _dm
+from fs.shared._libc import read_text
 from fs.stack import KINDS
 
 _METADATA = "external:/hactl/0"

@@ -10,10 +10,10 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from fs.mount import _dm
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import BITMAP_AT
 from fs.mount.mirror.model import Bitmap
+from fs.shared import _dm
 
 
 def grow(array: MdArray, disks: Mapping[str, str], *, records_bytes: int, old_bytes: int, new_bytes: int) -> None:

@@ -12,10 +12,10 @@ from functools import cache, partial
 from pathlib import Path
 
 from fs.kernel._device import retry_busy
-from fs.kernel._libc import read_text, try_read_text
-from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.mirror.model import BLOCK_BYTES, LegIo
+from fs.shared import _dm
+from fs.shared._libc import read_text, try_read_text
 
 _LoadTable = Callable[[str, tuple[int, str]], str]
 

@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from fs.errors import Tolerated
-from fs.kernel._libc import Descriptor
-from fs.mount import _dm
 from fs.mount.mirror._bitmaps import write_direct
 from fs.mount.mirror._layers import is_intact, region_sectors, remove_mapped
 from fs.mount.mirror.model import BITMAP_BYTES, Bitmap
+from fs.shared import _dm
+from fs.shared._libc import Descriptor
 
 
 @contextmanager

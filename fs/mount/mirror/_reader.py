@@ -17,11 +17,11 @@ from contextlib import contextmanager, suppress
 from operator import ne
 from typing import TypeVar
 
-from fs.kernel._libc import Descriptor
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import write_direct
 from fs.mount.mirror._layers import is_intact
 from fs.mount.mirror.model import BLOCK_BYTES, BlockState, Extent, SourceRead
+from fs.shared._libc import Descriptor
 
 T = TypeVar("T")
 _SIZES = (1 << 20, 64 << 10, BLOCK_BYTES)

@@ -11,10 +11,10 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 
-from fs.mount import _dm
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import flush
 from fs.mount.mirror._layers import is_intact, remove_mapped
+from fs.shared import _dm
 
 
 @dataclass(slots=True)

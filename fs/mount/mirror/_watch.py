@@ -10,7 +10,7 @@ from io import FileIO
 from pathlib import Path
 
 from fs.kernel._device import kernel_name
-from fs.kernel._libc import read_text
+from fs.shared._libc import read_text
 
 SYS_BLOCK = Path("/sys/block")
 _BYTES = 256

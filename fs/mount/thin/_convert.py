@@ -13,12 +13,12 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.kernel._libc import IMMUTABLE, Descriptor, ioctl_in_place, set_attributes
 from fs.mount.mirror._bitmaps import read_direct, write_direct
 from fs.mount.thin._devices import PoolDevices
 from fs.mount.thin._pool import ThinPool, size_bytes
 from fs.mount.thin.catalog import Catalog
 from fs.mount.thin.layout import Conversion, Extent, block_bytes_for, length, whole_blocks
+from fs.shared._libc import IMMUTABLE, Descriptor, ioctl_in_place, set_attributes
 
 RESERVE = ".hactl-snapshot-reserve"
 _ATTEMPTS = 8

@@ -21,15 +21,15 @@ from fs.errors import FsError, NotPossible, Tolerated
 from fs.kernel._device import device_number, kernel_name, retry_busy
 from fs.kernel._host_settings import HOST
 from fs.kernel._io_stats import io_done
-from fs.kernel._libc import try_read_text
 from fs.kernel._tools import installed, load_modules, run
 from fs.kernel.host_settings import THIN_TIMEOUT
 from fs.kernel.record import BLOCK_BYTES
-from fs.mount import _dm
 from fs.mount.mirror._bitmaps import read_direct, write_direct
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.layout import Extent, PoolLayout, length
 from fs.mount.thin.space.advice import REPAIR
+from fs.shared import _dm
+from fs.shared._libc import try_read_text
 
 _PARTS = ("meta", "data", "pool", "volume")
 _SUPERBLOCK = struct.Struct("<4xI24xQ")

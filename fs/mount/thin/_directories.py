@@ -10,8 +10,8 @@ from posixpath import basename, dirname
 
 from fs.errors import Tolerated
 from fs.kernel._directory import open_below
-from fs.kernel._libc import Descriptor
 from fs.rules.table import ancestry
+from fs.shared._libc import Descriptor
 
 _DRAFT = ".hactl-new-directory"
 _UNUSABLE = (errno.ENOTDIR, errno.ELOOP, errno.EXDEV)

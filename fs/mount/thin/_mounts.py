@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from fs.errors import NotPossible, Tolerated
-from fs.kernel import _device, _libc, mountinfo
+from fs.kernel import _device, mountinfo
 from fs.model import VolumeSpec
-from fs.mount import _dm
 from fs.mount._snapshots import Snapshots
 from fs.mount.thin import _directories
 from fs.mount.thin._pool import ACTIVE, ThinPool
+from fs.shared import _dm, _libc
 from fs.stack import Stack
 
 T = TypeVar("T")

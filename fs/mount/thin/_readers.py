@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from fs.kernel._io_stats import bytes_read
-from fs.kernel._libc import Descriptor
 from fs.mount.thin._devices import PoolDevices
+from fs.shared._libc import Descriptor
 
 LOCKS = "snapshot-readers"
 """A process takes a shared flock(2) on the file with the snapshot's name in this directory, and THEN checks that the

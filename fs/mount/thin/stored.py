@@ -17,7 +17,7 @@ from fs.mount.thin.catalog import CATALOG_BYTES, Catalog, ThinSnapshot, catalog_
 from fs.mount.thin.changes import ChangeLog
 from fs.mount.thin.layout import PoolLayout
 from fs.mount.thin.protection import TAG, Notes
-from nodewatch.decode import DecodeError, converter, structure
+from fs.shared.decode import DecodeError, converter, structure
 
 _MALFORMED = (DecodeError, TypeError, LookupError, AttributeError, RecursionError)
 

@@ -13,9 +13,9 @@ from posixpath import basename, dirname
 from typing import NamedTuple
 
 from fs.errors import Tolerated
-from fs.kernel import _libc
 from fs.kernel._directory import open_below
 from fs.nfs.exports._tree import FLAGS, bind, bind_in_place, by_descriptor
+from fs.shared import _libc
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)

@@ -22,8 +22,6 @@ from pathlib import Path
 from posixpath import basename, dirname
 
 from fs.errors import NotConfirmed, NotPossible, Tolerated
-from fs.kernel import _libc
-from fs.kernel._atomic_file import write_atomic
 from fs.kernel._directory import ensure_directory
 from fs.kernel.words import quote, split
 from fs.model import Exportable
@@ -31,6 +29,8 @@ from fs.nfs.exports.channel import ServedExports, handle_key
 from fs.nfs.tracking._kernel import ENTRANCE, NEXT_PATHS, PATHS
 from fs.rules.access import new_owner
 from fs.rules.table import INSIDE, ExportTable, ancestry, moved
+from fs.shared import _libc
+from fs.shared._atomic_file import write_atomic
 
 FLAGS = _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
 _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC

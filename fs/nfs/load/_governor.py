@@ -14,7 +14,6 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from io import FileIO
 
-from fs.kernel import _libc
 from fs.kernel._io_stats import io_times
 from fs.kernel.threads._periodic import JOBS
 from fs.kernel.threads._pool import namespaces_of
@@ -25,6 +24,7 @@ from fs.nfs.load._threads import PROC, NfsdThreads
 from fs.nfs.load.hangs import Hang, HangWatch
 from fs.nfs.load.pool import PoolPlan, PoolSample
 from fs.nfs.load.statistics import NfsCounters, NfsLoad, NullWaits, parse_counters
+from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
 

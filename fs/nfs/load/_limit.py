@@ -6,10 +6,10 @@ import contextlib
 import threading
 from pathlib import Path
 
-from fs.kernel import _libc
-from fs.kernel._atomic_file import write_atomic
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import CONNECTION_LIMIT
+from fs.shared import _libc
+from fs.shared._atomic_file import write_atomic
 
 
 class ConnectionLimit:

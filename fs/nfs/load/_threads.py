@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.kernel import _libc
 from fs.nfs.load.hangs import BusyThread
+from fs.shared import _libc
 
 PROC = Path("/proc")
 _SWITCHES = re.compile(r"ctxt_switches:\s+(\d+)")

@@ -7,9 +7,9 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 
-from fs.kernel import _libc
 from fs.nfs.relay.echoes import LISTEN_S, Echoes
 from fs.nfs.relay.hosts import key_of, program
+from fs.shared import _libc
 
 _HEADERS_BYTES = 128
 

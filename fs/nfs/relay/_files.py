@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from fs.kernel import _libc
 from fs.nfs.relay.calls import Entry
 from fs.nfs.relay.repeats import EntryTimes
+from fs.shared import _libc
 
 _FSID_BYTES = {1: 4, 6: 16, 7: 24}
 """By the types that `exports/channel.py` uses."""

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from fs.kernel import _libc
 from fs.kernel._mode_loans import take_back
 from fs.nfs.relay import repeats
 from fs.nfs.relay._connection import RESET_AT_CLOSE, RelayedConnection
@@ -24,6 +23,7 @@ from fs.nfs.relay._files import ExportedFiles
 from fs.nfs.relay.calls import NameChange, Reclaim, ReclaimComplete, Removal, Request
 from fs.nfs.relay.hosts import HOSTS_MAX, RETURNING, RelayedHosts, Returning, key_of
 from fs.peers import NFS_PORT
+from fs.shared import _libc
 
 _UNPROTECTED = "so read-only files and repeated requests are unprotected"
 _CLOCK_REALTIME_COARSE = 5

@@ -14,8 +14,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from fs.errors import Tolerated
-from fs.kernel._atomic_file import write_atomic
-from fs.kernel._libc import Descriptor
 from fs.kernel.words import quote, unquote
 from fs.nfs._inodes import open_inode
 from fs.nfs.load import _connections
@@ -24,6 +22,8 @@ from fs.nfs.tracking._renewals import Renewals
 from fs.nfs.tracking._view_paths import ONCE, REFUSED, ViewPaths, identity_in
 from fs.nfs.tracking.dormancy import address_of
 from fs.nfs.tracking.entries import ClientInfo, Holding, parse_holding, parse_info, written_inodes
+from fs.shared._atomic_file import write_atomic
+from fs.shared._libc import Descriptor
 
 ALLOWED, IDLE_CLIENTS = "dormancy-allowed", "idle-clients"
 """Files in the volume's run directory. hactld creates the first, and the recorder writes the second."""

@@ -16,7 +16,7 @@ from contextlib import suppress
 from io import FileIO
 
 from fs.kernel._device import kernel_name
-from fs.kernel._libc import read_text
+from fs.shared._libc import read_text
 
 _RETRY_S = 0.05
 

@@ -18,7 +18,6 @@ from io import FileIO
 from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed, Tolerated
-from fs.kernel._libc import read_text
 from fs.kernel._processes import PreloadedProgram, StartDeadline, process_works, terminate
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
@@ -30,6 +29,7 @@ from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, ENTRANCE, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
+from fs.shared._libc import read_text
 
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0

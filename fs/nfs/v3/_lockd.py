@@ -8,9 +8,9 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
-from fs.kernel import _libc
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import NLM_GRACE, NLM_TCP_PORT, NLM_UDP_PORT
+from fs.shared import _libc
 
 HOST_STATE = Path("/proc/sys/fs/nfs/nsm_local_state")
 END_GRACE = Path("/proc/fs/lockd/nlm_end_grace")

@@ -11,12 +11,12 @@ from pathlib import Path
 from posixpath import join
 from typing import NamedTuple
 
-from fs.kernel import _libc
 from fs.kernel.words import quote
 from fs.model import Exportable
 from fs.nfs._inodes import open_inode
 from fs.nfs.exports._exportd import Located
 from fs.rules.access import Credential
+from fs.shared import _libc
 
 _HANDLE_BYTES_MAX = 64
 

@@ -11,11 +11,11 @@ import time
 from pathlib import Path
 
 from fs.errors import FsError
-from fs.kernel import _libc
 from fs.kernel._processes import PreloadedProgram, StartDeadline, process_works, terminate
 from fs.model import VolumeSpec
 from fs.nfs.v3 import _statd
 from fs.nfs.v3.monitored import StatdReport
+from fs.shared import _libc
 
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0

@@ -18,7 +18,6 @@ import traceback
 from pathlib import Path
 from typing import NoReturn
 
-from fs.kernel._atomic_file import write_atomic
 from fs.kernel.record import Room
 from fs.nfs.v3._monitor import StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord
@@ -28,6 +27,7 @@ from fs.nfs.v3.wire import _nsm
 from fs.nfs.v3.wire._sandbox import run_parser
 from fs.nfs.v3.wire._transport import start_task
 from fs.nfs.v3.wire.portmap import NSM_PORT, PORTMAP_PORT
+from fs.shared._atomic_file import write_atomic
 
 NAME = "hactl-statd"
 NOTIFY, END_GRACE = signal.SIGUSR1, signal.SIGUSR2

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from fs.kernel._libc import memfd_create
+from fs.shared._libc import memfd_create
 from hactl.api.errands import HACTL
 from hactl.errors import RequestRefused
 from hactl.protocol.handling import handler

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from fs.shared.decode import structure
 from hactl.api import directives
 from hactl.api.errands import Errands
 from hactl.api.leading import place
@@ -43,7 +44,6 @@ from hactl.volume.changes.next_step import (
     settings_step,
 )
 from hactl.volume.local import LocalVolume
-from nodewatch.decode import structure
 
 _log = logging.getLogger(__name__)
 

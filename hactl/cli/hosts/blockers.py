@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from fs.shared.decode import DecodeError, structure
 from hactl.cli.client import harmless
 from hactl.doctor.rules import Blockers, describe_blockers
 from hactl.errors import HaError
 from hactl.storage_checks.relay import DELETED_FILES, FACTS_S, MOVE_BLOCKERS, trial
-from nodewatch.decode import DecodeError, structure
 
 _FILES_NAMED = 3
 

@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass
 
 import click
 
+from fs.shared.decode import DecodeError, structure
 from hactl.cli import render
 from hactl.cli.client import Exit
 from hactl.cli.hosts.blockers import blockers_on
@@ -39,7 +40,6 @@ from hactl.storage_checks.relay import (
     TEST_LINKS,
     trial,
 )
-from nodewatch.decode import DecodeError, structure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

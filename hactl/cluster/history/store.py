@@ -25,13 +25,13 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from fs.kernel._atomic_file import write_atomic
+from fs.shared._atomic_file import write_atomic
+from fs.shared.decode import FromAnyRelease, structure
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import HistoryState
 from hactl.file_thread import FileThread
 from hactl.protocol.codec import decode
 from hactl.protocol.history import HistoryEntry, TimedStep
-from nodewatch.decode import FromAnyRelease, structure
 from nodewatch.ipc.view import View
 
 ENTRIES_MAX = 1000

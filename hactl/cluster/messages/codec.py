@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
+from fs.shared.decode import DecodeError, structure
 from hactl.cluster.messages.release_0_5 import for_0_5, from_0_5
 from hactl.cluster.messages.reports import (
     Assign,
@@ -26,7 +27,6 @@ from hactl.cluster.messages.requests import (
     TakeoverFinished,
 )
 from hactl.config.directives import Directive
-from nodewatch.decode import DecodeError, structure
 
 
 class MessageError(ValueError):

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from fencing.settings import ServingSettings
 from fs.mount.mirror.model import CopyProgress
 from fs.mount.snapshots import PoolUsage
+from fs.shared.decode import FromAnyRelease
 from hactl.config.directives import Directive
 from hactl.problems import Problem
 from hactl.protocol.changes import LunLayout
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import LEGS_DIFFER, ComparisonStatus, NfsStatus, SpaceStatus
-from nodewatch.decode import FromAnyRelease
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nodewatch.decode import FromAnyRelease
+from fs.shared.decode import FromAnyRelease
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

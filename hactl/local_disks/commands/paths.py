@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
+from fs.shared.decode import DecodeError, FromAnyRelease, structure
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import warn
 from hactl.doctor.reach import Reach
@@ -15,7 +16,6 @@ from hactl.errors import HaError
 from hactl.local_disks.paths import PathCheck, PathFinding, PortalFacts, judge_path
 from hactl.local_disks.watch import CLOSE_PORT, OPEN_PORT, TEST_PATHS
 from hactl.storage_checks.relay import FACTS_S, trial
-from nodewatch.decode import DecodeError, FromAnyRelease, structure
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
-from fs.kernel._libc import disconnect, pidfd_getfd, pidfd_open, try_read_text
+from fs.shared._libc import disconnect, pidfd_getfd, pidfd_open, try_read_text
 
 SESSIONS = Path("/sys/class/iscsi_session")
 ISCSID_PROCESSES = "/sys/fs/cgroup/system.slice/iscsid.service/cgroup.procs"

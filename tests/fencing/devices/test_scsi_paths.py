@@ -358,7 +358,7 @@ def test_what_is_wrong_with_each_path(sysfs: Sysfs, monkeypatch: pytest.MonkeyPa
     (sysfs.block / "sdc/dev").write_text("8:32\n")
     sysfs.dm("dm-0", "mpath-36001405", "mpatha", ("sda", "sdb", "sdc"))
     status = "multipath 2 0 0 0 1 1 A 0 3 2 8:0 A 0 0 1 8:16 F 1 0 1 8:32 F 1 0 1"
-    monkeypatch.setattr("fs.mount._dm.status", {"mpatha": ("/dev/dm-0", 2097152, status)}.get)
+    monkeypatch.setattr("fs.shared._dm.status", {"mpatha": ("/dev/dm-0", 2097152, status)}.get)
     assert path_states(["/dev/dm-0", "/dev/sdb"]) == {
         "/dev/dm-0": {"sda": "", "sdb": "transport-offline", "sdc": "failed"},
         "/dev/sdb": {"sdb": "transport-offline"},

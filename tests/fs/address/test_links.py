@@ -22,8 +22,8 @@ from fs.address.links import _kinds
 from fs.address.links._follower import HostFollower
 from fs.errors import NotPossible
 from fs.health._network import link_faults
-from fs.kernel import _libc
 from fs.model import VolumeSpec
+from fs.shared import _libc
 
 _CLONE_NEWNS, _PRIVATE = 0x20000, (1 << 18) | (1 << 14)
 HOST = """

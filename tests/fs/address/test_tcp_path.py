@@ -12,7 +12,7 @@ import pytest
 
 from fs.address import _tcp_path
 from fs.address._tcp_path import TcpPath, address_fault, probe_tcp_path
-from fs.kernel import _libc
+from fs.shared import _libc
 
 PORT = 9749
 

@@ -21,9 +21,10 @@ from fs.errors import NotPossible
 from fs.kernel._tools import installed
 from fs.kernel.record import Room
 from fs.model import VolumeSpec
-from fs.mount import _dm, _mount, superblock
+from fs.mount import _mount, superblock
 from fs.nfs.v3._monitor_record import MonitorRecord
 from fs.peers import TcpPeer
+from fs.shared import _dm
 
 STRIPED = MapSegment(64, (LunPlace("b b", 100), LunPlace("a", 200)), 8)
 LAYOUT = DataLayout((STRIPED, MapSegment(16, (LunPlace("a", 500),))))

@@ -5,7 +5,7 @@ import stat
 import pytest
 
 from fs.kernel._directory import ensure_directory
-from fs.kernel._libc import Descriptor
+from fs.shared._libc import Descriptor
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
 NOBODY = 65534

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from fs.mount import _dm
 from fs.mount.mirror._layers import LegLayers
+from fs.shared import _dm
 
 
 def test_a_range_stays_hidden_until_the_readable_table_is_loaded(monkeypatch):

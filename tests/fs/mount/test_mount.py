@@ -46,7 +46,7 @@ def test_an_aborted_journal_or_a_lost_write_stops_the_file_system(spec, tmp_path
     point = MountPoint(replace(spec, fstype="ext4"), tmp_path)
     point.path, point.mounted, point._find = tmp_path, lambda: Mounted.OURS, lambda: Mock(options={"rw"})
     monkeypatch.setattr("fs.mount.durability._journal.ioctl", Mock(side_effect=journal and OSError(journal, "")))
-    monkeypatch.setattr("fs.kernel._libc.syncfs", Mock(side_effect=data and OSError(data, "")))
+    monkeypatch.setattr("fs.shared._libc.syncfs", Mock(side_effect=data and OSError(data, "")))
     monkeypatch.setattr("fs.kernel._device.try_ioctl", shutdown := Mock())
     point.check_writes()
     assert (point.damaged(), shutdown.called) == (damaged, damaged)
@@ -57,7 +57,7 @@ def test_a_mount_that_an_earlier_hactld_left_with_an_aborted_journal_is_refused(
     point.path, point.mounted = tmp_path, lambda: Mounted.OURS
     monkeypatch.setattr("fs.mount.durability._journal.ioctl", Mock(side_effect=OSError(errno.EIO, "")))
     monkeypatch.setattr("fs.kernel._device.try_ioctl", Mock())
-    monkeypatch.setattr("fs.kernel._libc.mount", Mock(side_effect=AssertionError("it was used")))
+    monkeypatch.setattr("fs.shared._libc.mount", Mock(side_effect=AssertionError("it was used")))
     with pytest.raises(NotPossible, match="writes to its disk failed"):
         point.mount()
 

@@ -14,8 +14,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from fs.kernel import _libc
 from fs.names._resolver import look_up_all
+from fs.shared import _libc
 
 A, PTR, TXT, AAAA = 1, 12, 16, 28
 CODES = {"up": 0, "servfail": 2, "refusing": 5}

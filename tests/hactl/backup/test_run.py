@@ -8,8 +8,8 @@ import time
 
 import pytest
 
-from fs.kernel._libc import pidfd_open
 from fs.mount.snapshots import made_unix_s
+from fs.shared._libc import pidfd_open
 from hactl.backup import __main__ as backup_run
 from hactl.backup import progress, source
 from hactl.backup.programs import BackupPrograms

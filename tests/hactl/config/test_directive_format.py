@@ -6,6 +6,7 @@ from dataclasses import fields, replace
 
 import pytest
 
+from fs.shared.decode import DecodeError
 from hactl.backup.settings import BackupSettings
 from hactl.config.directive_format import ENVELOPE, VALUE_FIELDS
 from hactl.config.directives import Directive, DirectiveValue
@@ -15,7 +16,6 @@ from hactl.config.reboot_order import RebootOrder
 from hactl.config.storage_orders import SettingsOrder, StorageOrder
 from hactl.notify.ledger import Ledger
 from hactl.notify.settings import NotifySettings
-from nodewatch.decode import DecodeError
 from tests.compatibility import previous_release
 
 VALUES = [
@@ -36,7 +36,7 @@ DETAILS += ["{}", "[]", "{"]
 SORT = """
 import json, sys
 from hactl.config.directives import Directive
-from nodewatch.decode import structure
+from fs.shared.decode import structure
 directives = structure(list[Directive], json.load(open(sys.argv[1])))
 print(sorted(range(len(directives)), key=directives.__getitem__))
 """

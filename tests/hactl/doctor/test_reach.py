@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from fs.shared.decode import structure
 from hactl.cli.hosts import doctor
 from hactl.doctor.reach import LinkFacts, LinkTest, NeighbourFacts, judge_links, link_tests, moved_volumes
 from hactl.errors import RequestRefused
 from hactl.protocol.status import VolumeStatus
-from nodewatch.decode import structure
 from tests.hactl.doctor.test_rules import HEALTHY, VOLUME
 
 FLOATING, GATEWAY = "192.0.2.50", "192.0.2.1"

@@ -8,6 +8,7 @@ from typing import get_type_hints
 import pytest
 
 from fencing.settings import ServingSettings, SettingChanges
+from fs.shared.decode import structure
 from hactl.protocol.changes import (
     AddLeg,
     CancelChange,
@@ -21,7 +22,6 @@ from hactl.protocol.changes import (
     VolumeChange,
     to_json,
 )
-from nodewatch.decode import structure
 
 ON_THE_SOCKET = [
     (ChangeSettings(volume="v1", nodes=("n1",), grace_s=9), '"grace_s": 9, "nodes": ["n1"], "force": false'),

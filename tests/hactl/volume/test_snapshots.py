@@ -13,6 +13,7 @@ import pytest
 from fencing.label import ADAPTIVE, UNPROTECTED
 from fs.errors import NotPossible
 from fs.mount.snapshots import Group, Snapshot
+from fs.shared.decode import structure
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeSettings, VolumeChange, to_json
 from hactl.protocol.codec import encode
@@ -21,7 +22,6 @@ from hactl.snapshots.requests import ManageSnapshots
 from hactl.snapshots.upkeep import protect_by_default
 from hactl.volume import admin
 from hactl.volume.timeline import HostClock
-from nodewatch.decode import structure
 from tests.fencing.conftest import label_for
 from tests.hactl.volume.fake_service import FakeService
 

@@ -3,10 +3,10 @@
 import pytest
 
 from fencing.label import Label, decode, encode
-from fs.kernel import _libc
 from fs.model import DEFAULT_VERSIONS
 from fs.mount.durability import mount_options
 from fs.nfs._nfsd import versions_line
+from fs.shared import _libc
 from hactl.protocol.changes import ChangeSettings
 from hactl.volume.settings import InvalidSetting, checked_settings, with_settings
 

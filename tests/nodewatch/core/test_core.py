@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
+from fs.shared.decode import structure
 from hactl.config.timing_profiles import PROFILES
 from nodewatch import events as ev
 from nodewatch.config.timing import ANSWER_MS, Timing
 from nodewatch.core import pace
 from nodewatch.core.revocation import UNHEARD_PATIENCE_MS
 from nodewatch.core.state import UNDELIVERED
-from nodewatch.decode import structure
 from nodewatch.ipc.view import View, encode_view
 from tests.nodewatch.cluster_sim import SimNode, Simulation
 from tests.sim.conftest import take_shortcuts  # noqa: F401

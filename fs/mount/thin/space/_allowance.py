@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fs.kernel._device import device_number, ioctl, kernel_name
-from fs.kernel._libc import try_read_text
 from fs.mount._mount import read_superblock
+from fs.shared._libc import try_read_text
 
 _XFS_SET_RESBLKS, _XFS_GET_RESBLKS, _XFS_RESBLKS = 0xC0105872, 0x80105873, struct.Struct("=QQ")
 

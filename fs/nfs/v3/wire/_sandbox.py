@@ -18,9 +18,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from fs.kernel import _libc
 from fs.nfs.v3.wire import questions
 from fs.nfs.v3.wire.questions import InvalidQuestion, Question
+from fs.shared import _libc
 
 USER = 65533
 """The user ID and the group ID. Distributions do not assign it. As `nobody`, a parser could trace other daemons."""

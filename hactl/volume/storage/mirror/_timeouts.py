@@ -19,8 +19,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from fencing.devices._device_mapper import SYS_BLOCK, is_multipath, paths_of
-from fs.kernel._atomic_file import write_atomic
-from fs.kernel._libc import try_read_text
+from fs.shared._atomic_file import write_atomic
+from fs.shared._libc import try_read_text
 from hactl.volume.storage import _iscsid
 
 _log = logging.getLogger(__name__)

@@ -8,10 +8,10 @@ from functools import partial
 
 import pytest
 
-from fs.kernel import _libc
 from fs.kernel.threads import _pool
 from fs.kernel.threads._periodic import PeriodicJobs
 from fs.kernel.threads._pool import CallQueue, ElasticPool, namespaces_of, run_together
+from fs.shared import _libc
 
 
 @pytest.fixture

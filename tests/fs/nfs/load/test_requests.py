@@ -17,13 +17,14 @@ from fs.address import _filters
 from fs.address._floating_ip import FloatingAddress
 from fs.address._namespace import Link, Namespace
 from fs.errors import FsError
-from fs.kernel import _libc, _netlink
+from fs.kernel import _netlink
 from fs.kernel._netlink import NetlinkSocket
 from fs.model import GateMessages, VolumeSpec
 from fs.nfs.load import _connections, _requests
 from fs.nfs.load._requests import Requests
 from fs.nfs.load.requests import Queues, unreached
 from fs.peers import NFS_PORT
+from fs.shared import _libc
 
 SO_ATTACH_FILTER = 26
 ETH_P_ALL = 0x0003

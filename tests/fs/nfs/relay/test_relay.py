@@ -17,7 +17,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from fs.kernel import _libc
 from fs.kernel._mode_loans import NOTE, lent, take_back
 from fs.nfs.load.requests import ClientConnection, stalled, unreached
 from fs.nfs.relay import _connection, calls, repeats
@@ -29,6 +28,7 @@ from fs.nfs.relay.hosts import HOSTS_MAX, QUIET_S, RETURNING, RelayedHosts, Retu
 from fs.nfs.relay.repeats import Doubt, EntryTimes
 from fs.nfs.v3.wire.rpc import numbers, opaque
 from fs.peers import NfsClient, Seen, decode, encode
+from fs.shared import _libc
 
 ROOT = b"\1\0\1\0" + bytes(4)
 SLOT = b"session-id-of-16" + numbers(7, 3)

@@ -5,10 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from fs.kernel import _libc
 from fs.nfs.v3._lookup import walk
 from fs.nfs.v3.wire.rpc import XdrReader, numbers, opaque, text
 from fs.rules.access import Access, Credential
+from fs.shared import _libc
 
 ROOT, ANNA, NOBODY = Credential(0, 0, (0, 4)), Credential(1000, 1000, (50,)), Credential(65534, 65534)
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can take another identity")

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from fs.kernel import _libc
 from fs.kernel.record import Room
 from fs.kernel.threads._background import BackgroundThread
 from fs.nfs.v3 import _lockd
@@ -29,6 +28,7 @@ from fs.nfs.v3.wire.questions import FindCookie, InvalidQuestion, MonitorHost, M
 from fs.nfs.v3.wire.rpc import RpcCall, numbers, text
 from fs.rules.access import Credential
 from fs.rules.table import Export, ExportTable
+from fs.shared import _libc
 
 ADDRESS = "10.77.1.50"
 NAMES = {"hactl-rpc", "hactl-mountd"}

@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 import pytest
 
-from nodewatch.decode import DecodeError, structure
+from fs.shared.decode import DecodeError, structure
 
 
 class Colour(StrEnum):

@@ -1,7 +1,6 @@
 """System calls that Python 3.11 lacks, or wraps in many others. Failure raises OSError.
 
 Python defines some calls, such as `os.pidfd_open`, only if its build host had them. Those are here too.
-`fencing` and `nodewatch` may import this module.
 """
 
 from __future__ import annotations

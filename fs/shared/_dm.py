@@ -12,7 +12,7 @@ import struct
 from collections.abc import Sequence
 from functools import cache
 
-from fs.kernel._libc import ioctl_in_place
+from fs.shared._libc import ioctl_in_place
 
 # version, bytes, where data start, targets, open count, flags, event, padding, device, name, UUID
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")

@@ -7,7 +7,7 @@ import os
 import threading
 from pathlib import Path
 
-from fs.kernel._libc import Descriptor
+from fs.shared._libc import Descriptor
 
 _NEW = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
