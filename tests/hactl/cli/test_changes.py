@@ -14,12 +14,12 @@ from hactl.cli.changes import changing
 from hactl.cli.hosts import report
 from hactl.cli.volume import start_stop
 from hactl.doctor import _journal
+from hactl.problems import Problem
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.codec import encode
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.placement import PlacementReply, StopVolume
 from hactl.volume.settings import differences
-from tests.hactl.api.examples import reported
 from tests.hactl.cli.examples import INIT, STATE, run
 
 VOLUME = STATE["volumes"][0]
@@ -121,7 +121,8 @@ def test_options_accept_units_and_lists():
 
 def test_text_from_outside_cannot_control_the_terminal(daemon):
     evil = "disk\x1b[2J\nNothing is wrong."
-    daemon["status"] = ok({**STATE, "problem_details": [encode(reported("task-failing", evil))]})
+    problem = Problem(code="task-failing", severity="warning", text=evil, step="", runbook="")
+    daemon["status"] = ok({**STATE, "problem_details": [encode(problem)]})
     daemon["history"] = {"ok": False, "kind": "HaError", "error": "\x1b]0;title\x07"}
     shown = run("status").output + run("history").output
     assert "\x1b" not in shown and "\\x1b[2J\\nNothing" in shown and "\x07" not in shown
