@@ -62,7 +62,8 @@ class Router:
         """Sends a request to its node, which may be this one."""
         message = NodeRequest(ident=uuid.uuid4().hex, verb=request.VERB, args=request.to_args())
         node = self._node_for(request.RUNS_ON, message.args.get("node", ""), message.args.get("volume", ""))
-        return request.parse_reply(await self.messenger.request(node, message, request.time_limit_s()))
+        result = await self.messenger.request(node, message, request.time_limit_s())
+        return request.parse_reply(request.reply_in(result))
 
     def _node_for(self, place: Place, named: str, volume: str) -> str:
         if place is Place.NODE:

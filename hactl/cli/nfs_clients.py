@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
+from collections.abc import Sequence
 
 import click
 
@@ -36,7 +36,7 @@ def client_list(volume: str | None, json_wanted: bool) -> None:
     keeps its locks until another client requests them).
     """
     names = [volume] if volume else [each.name for each in call(GetStatus()).volumes if each.nfs]
-    rows = [row for name in names for row in _clients(name)]
+    rows = [row for name in names for row in call(GetClients(volume=name))]
     shown = [encode(row) | {"client": row.name, "silent": _seconds(row.silent_s)} for row in rows]
     text = render.table("volume client address nfs opens locks silent state", shown) if rows else "no clients"
     for row in rows:
@@ -67,7 +67,7 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
         what=f"volume {volume}",
         timeout_s=timeout_s,
     )
-    asked_s, rows = time.monotonic(), _clients(volume)
+    asked_s, rows = time.monotonic(), call(GetClients(volume=volume))
     if not _matching(name, rows) and in_history(EvictClient.VERB, volume, *f"name={name}".split()):
         unchanged(f"{name} is already evicted from {volume}")
     one = _chosen(name, rows)
@@ -84,15 +84,11 @@ def client_evict(volume: str, name: str, yes: bool, timeout_s: float) -> None:
     click.echo(f"{one.name} is evicted from {volume}: its open files and locks are released")
 
 
-def _clients(volume: str) -> list[VolumeClient]:
-    return [replace(row, volume=volume) for row in call(GetClients(volume=volume)).clients]
-
-
-def _matching(name: str, rows: list[VolumeClient]) -> list[VolumeClient]:
+def _matching(name: str, rows: Sequence[VolumeClient]) -> list[VolumeClient]:
     return [row for row in rows if name in (row.name, row.address, row.id)]
 
 
-def _chosen(name: str, rows: list[VolumeClient]) -> VolumeClient:
+def _chosen(name: str, rows: Sequence[VolumeClient]) -> VolumeClient:
     found = _matching(name, rows)
     if len(found) != 1:
         which = ", ".join(f"{row.name} ({row.address or '-'})" for row in found or rows) or "none"

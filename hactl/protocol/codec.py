@@ -48,8 +48,7 @@ class Place(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonRequest(Payload, Generic[R_co]):
-    """The type argument is the type of the reply, which must be an object or None unless the request runs `HERE`. On
-    the socket and between nodes, every argument is a string."""
+    """The type argument is the type of the reply. On the socket and between nodes, every argument is a string."""
 
     VERB: ClassVar[str]
     RUNS_ON: ClassVar[Place] = Place.HERE
@@ -74,6 +73,10 @@ class DaemonRequest(Payload, Generic[R_co]):
             return _remember(cls(**{name: from_text(_hints(cls)[name], args[name]) for name in given}), args)
         except (TypeError, ValueError, RecursionError) as error:
             raise HaError(f"{cls.VERB}: {error!r}: {SAME_VERSION}") from error
+
+    def reply_in(self, result: Mapping[str, Any]) -> object:
+        """Returns the JSON of the reply from the object that another node has sent."""
+        return result
 
     def parse_reply(self, plain: object) -> R_co:
         """Raises HaError if the reply has another form."""

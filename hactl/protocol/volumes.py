@@ -6,6 +6,7 @@ import json
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest, command_line
 
@@ -156,9 +157,9 @@ class ProbeFromNode(DaemonRequest[NodeNetworks]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeClient(Payload):
-    """`fs.nfs.clients.ClientRow` explains the fields. The command adds `volume`."""
+    """`fs.nfs.clients.ClientRow` explains the fields."""
 
-    volume: str = ""
+    volume: str
     id: str
     name: str
     address: str | None
@@ -172,20 +173,18 @@ class VolumeClient(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClientList(Payload):
-    clients: tuple[VolumeClient, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GetClients(DaemonRequest[ClientList]):
+class GetClients(DaemonRequest[tuple[VolumeClient, ...]]):
     VERB = "clients"
     RUNS_ON = Place.PRIMARY
     WITHIN_S = 15.0
     volume: str
 
+    def reply_in(self, result: Mapping[str, Any]) -> object:
+        return [{"volume": self.volume, **row} for row in result["clients"]]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EvictClient(RootRequest[ClientList]):
+class EvictClient(RootRequest[tuple[VolumeClient, ...]]):
     """Evicts a client by its id, unless it has sent something within `silent_s`. Returns the other clients."""
 
     VERB = "evict"
@@ -196,6 +195,9 @@ class EvictClient(RootRequest[ClientList]):
     name: str = ""
     """As the administrator named it, for the history."""
     silent_s: float
+
+    def reply_in(self, result: Mapping[str, Any]) -> object:
+        return [{"volume": self.volume, **row} for row in result["clients"]]
 
 
 RELAYED = "HACTL_RELAYED"

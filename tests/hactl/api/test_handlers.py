@@ -133,11 +133,12 @@ def test_a_stop_is_recorded_by_the_named_node(hactld: DaemonParts, force: bool) 
 
 def test_an_eviction_goes_to_the_primary(hactld: DaemonParts) -> None:
     request = EvictClient(volume="v1", client="c1", silent_s=2.5)
+    row = {"id": "c2", "name": "c2", "state": "idle"} | dict.fromkeys(("address", "nfs", "opens", "locks", "silent_s"))
     with pytest.raises(RequestRefused, match="volume v1 is not served now"):
         answer(hactld, GetClients(volume="v1"))
     with patch.object(ClusterFacts, "holder", lambda facts, name: "n2"), patch.object(HistoryReplica, "record"):
-        reply, primary, message, _ = passed_on(hactld, request, {"clients": []})
-    assert (reply.clients, primary, EvictClient.from_args(message.args)) == ((), "n2", request)
+        reply, primary, message, _ = passed_on(hactld, request, {"clients": [row]})
+    assert (encode(reply), primary, EvictClient.from_args(message.args)) == ([{"volume": "v1", **row}], "n2", request)
 
 
 @pytest.mark.parametrize("verb", ["explode", "drain"])

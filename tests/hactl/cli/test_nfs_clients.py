@@ -36,7 +36,7 @@ def states(phase: str, counts: ClientCounts | None) -> ClusterStatus:
 
 def answers(daemon: dict[str, Any]) -> None:
     daemon["status"] = {"ok": True, "result": encode(states("serving", replace(COUNTS, awaited=(), grace_left_s=0)))}
-    daemon["clients"] = {"ok": True, "result": {"clients": [ROW]}}
+    daemon["clients"] = {"ok": True, "result": [ROW]}
 
 
 def test_clients_of_all_volumes_are_listed(daemon: dict[str, Any]) -> None:
@@ -51,7 +51,7 @@ def test_evict_says_what_happens_if_the_client_lives_and_asks(daemon: dict[str, 
     asked = CliRunner().invoke(main, ["client", "evict", "v1", "10.77.1.21"], input="n\n")
     assert asked.exit_code == 1
     assert "last seen 8 s ago, open files: 5, locks: 2" in asked.output and "files may be damaged" in asked.output
-    daemon["evict"] = {"ok": True, "result": {"clients": []}}
+    daemon["evict"] = {"ok": True, "result": []}
     assert run("client", "evict", "v1", "c1", "--yes").exit_code == 0
 
 
@@ -60,7 +60,7 @@ def test_a_name_that_no_client_or_several_have_changes_nothing(daemon: dict[str,
     unknown = run("client", "evict", "v1", "c9", "--yes")
     assert unknown.exit_code == 2 and "there are: c1 (10.77.1.21)" in unknown.output
     other = {**ROW, "id": "Linux NFSv4.2 c1/other", "address": "10.77.1.9"}
-    daemon["clients"] = {"ok": True, "result": {"clients": [ROW, other]}}
+    daemon["clients"] = {"ok": True, "result": [ROW, other]}
     both = run("client", "evict", "v1", "c1", "--yes")
     assert both.exit_code == 2 and "c1 (10.77.1.21), c1 (10.77.1.9)" in both.output
 
@@ -80,7 +80,7 @@ def test_status_says_that_locks_wait_for_nfs3_clients() -> None:
 
 def test_the_list_and_the_status_name_cloned_clients(daemon):
     answers(daemon)
-    daemon["clients"] = {"ok": True, "result": {"clients": [{**ROW, "clones": ["10.77.1.21", "10.77.1.22"]}]}}
+    daemon["clients"] = {"ok": True, "result": [{**ROW, "clones": ["10.77.1.21", "10.77.1.22"]}]}
     named = "several hosts use the NFS client identity of c1 (10.77.1.21, 10.77.1.22)"
     assert named in run("client", "list").output
     [problem] = states("serving", ClientCounts(cloned=("c1 (10.77.1.21, 10.77.1.22)",))).volumes[0].problems
