@@ -4,9 +4,8 @@ It has two parts. Until the address is open a takeover takes what the last ones 
 takes longer the more they are and the more they have open: `_effort`, in units that only compare two takeovers. The
 takeovers most like the one to come say what a unit takes. Hosts differ, so those by the present backup are preferred.
 
-The primary estimates how long the replay of its journal would take, and that replaces the replays on record. A primary
-of an older release neither limits nor measures its journal. The time for a full one is then given apart, at the speed
-of the largest replay on record.
+The primary estimates how long the replay of its journal would take, and that replaces the replays on record. While it
+has no estimate, the time for a full journal is given apart, at the speed of the largest replay on record.
 """
 
 from __future__ import annotations
