@@ -251,12 +251,6 @@ def _node(text: str) -> NodeConfig:
     return NodeConfig(name=name, number=int(number), address=addresses[0], further=tuple(addresses[1:]))
 
 
-def refuse_foreign_conf(directory: Path, force: bool) -> None:
-    path = directory / "corosync.conf"
-    if not force and path.exists() and not corosync.replaceable(path.read_text(errors="replace")):
-        fail(f"{path} was not written by hactl; --force replaces it. Nothing was written", Exit.USAGE)
-
-
 @click.command("corosync-conf")
 @config_option
 @_directory(default=Path("/etc/corosync"))
@@ -274,7 +268,8 @@ def corosync_conf(config: Path, directory: Path, token: int | None, force: bool)
     except (OSError, ConfigError, keyring.BadKeys) as wrong:
         fail(f"{config}: {wrong}", Exit.USAGE)
     path, key_file = directory / "corosync.conf", directory / "authkey"
-    refuse_foreign_conf(directory, force)
+    if not force and path.exists() and not corosync.replaceable(path.read_text(errors="replace")):
+        fail(f"{path} was not written by hactl; --force replaces it. Nothing was written", Exit.USAGE)
     token = token or corosync.bridged_token(cluster.timing)
     broken = corosync.violations(cluster.timing, corosync.recommended(token))
     if broken and cluster.engine == COROSYNC:
