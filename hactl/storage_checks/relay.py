@@ -30,25 +30,28 @@ IDLE_S = 30.0
 END_S = 20.0
 LINE_BYTES_MAX = 1 << 20
 COMMAND = (sys.executable, "-m", "fencing.preflight._session")
-HOST_FACTS = "host-facts"
-"""An action without a session: the facts of `hactl doctor`."""
 FACTS_S = 15.0
-FACTS_COMMAND = (sys.executable, "-m", "hactl.doctor._host")
+HOST_FACTS = "host-facts"
+"""The facts of `hactl doctor`."""
 MOVE_BLOCKERS = "move-blockers"
-"""An action without a session: what keeps the node's volumes busy."""
-BLOCKERS_COMMAND = (sys.executable, "-m", "hactl.doctor._blockers")
+"""What keeps the node's volumes busy."""
 DELETED_FILES = "deleted-files"
-"""An action without a session: the deleted files that the clients of one volume have open."""
-DELETED_COMMAND = (sys.executable, "-m", "hactl.doctor._deleted_files")
+"""The deleted files that the clients of one volume have open."""
 TEST_LINKS = "test-links"
-"""An action without a session: sends packets from the links of the node's volumes."""
-LINKS_COMMAND = (sys.executable, "-m", "hactl.doctor._reach")
+"""Sends packets from the links of the node's volumes."""
 JOURNALS = "journals"
-"""An action without a session: the node's part of `hactl report`."""
-JOURNALS_COMMAND = (sys.executable, "-m", "hactl.doctor._journal")
+"""The node's part of `hactl report`."""
 MEASURE_DISK = "measure-disk"
-"""An action without a session: the kernel asks the device behind one of the node's legs for its size."""
-MEASURE_COMMAND = (sys.executable, "-m", "hactl.local_disks._measure")
+"""The kernel asks the device behind one of the node's legs for its size."""
+PROGRAMS = {
+    HOST_FACTS: ("hactl.doctor._host", [], "devices"),
+    MOVE_BLOCKERS: ("hactl.doctor._blockers", [], "devices"),
+    DELETED_FILES: ("hactl.doctor._deleted_files", ["volume"], "open files"),
+    TEST_LINKS: ("hactl.doctor._reach", ["tests"], "links"),
+    JOURNALS: ("hactl.doctor._journal", ["since"], "journals"),
+    MEASURE_DISK: ("hactl.local_disks._measure", ["wwid"], "devices"),
+}
+"""These actions need no session. Each has a module that prints JSON, the names of its arguments, and its subject."""
 
 
 def trial(
@@ -114,18 +117,8 @@ class PreflightRelay:
             return await self.actions[request.act](request.act, request.args)
         if request.act == "begin":
             return await self._begin(request.session)
-        if request.act == HOST_FACTS:
-            return await _host_facts(FACTS_COMMAND)
-        if request.act == MOVE_BLOCKERS:
-            return await _host_facts(BLOCKERS_COMMAND)
-        if request.act == DELETED_FILES:
-            return await _host_facts((*DELETED_COMMAND, request.args.get("volume", "")), "open files")
-        if request.act == TEST_LINKS:
-            return await _host_facts((*LINKS_COMMAND, request.args.get("tests", "[]")), "links")
-        if request.act == JOURNALS:
-            return await _host_facts((*JOURNALS_COMMAND, request.args.get("since", "0")), "journals")
-        if request.act == MEASURE_DISK:
-            return await _host_facts((*MEASURE_COMMAND, request.wwid))
+        if request.act in PROGRAMS:
+            return await examine_here(request.act, {"wwid": request.wwid, **request.args})
         if request.act == "keep-result":
             result = PreflightResult.parse(request.args)
             kept = await in_pool(self.results.keep, result)
@@ -160,8 +153,11 @@ class PreflightRelay:
             _log.info("preflight %s %s", process.session, outcome)
 
 
-async def _host_facts(command: Sequence[str], what: str = "devices") -> dict[str, object]:
-    process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
+async def examine_here(act: str, args: Mapping[str, str]) -> dict[str, object]:
+    """Runs one of the `PROGRAMS`. Raises HaError if it fails or hangs."""
+    module, names, what = PROGRAMS[act]
+    words = [args.get(name, "") for name in names]
+    process = await asyncio.create_subprocess_exec(sys.executable, "-m", module, *words, stdout=PIPE, stderr=PIPE)
     try:
         output, errors = await asyncio.wait_for(process.communicate(), FACTS_S)
     except TimeoutError:

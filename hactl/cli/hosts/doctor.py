@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-import subprocess
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
@@ -26,20 +26,13 @@ from hactl.doctor.reach import (
     moved_volumes,
 )
 from hactl.doctor.rules import Blockers, HostFacts, HostFinding, Weight, contents, findings, shared_disks, worst_first
-from hactl.errors import HaError, RequestRefused
+from hactl.errors import HaError
 from hactl.local_disks.commands import paths
 from hactl.local_disks.commands.privacy import privacy_findings
 from hactl.local_disks.requests import GetDisks
 from hactl.protocol.client import call
 from hactl.protocol.status import GetStatus, MemberStatus, NodeStanding, VolumeStatus
-from hactl.storage_checks.relay import (
-    BLOCKERS_COMMAND,
-    FACTS_COMMAND,
-    FACTS_S,
-    HOST_FACTS,
-    TEST_LINKS,
-    trial,
-)
+from hactl.storage_checks.relay import FACTS_S, HOST_FACTS, MOVE_BLOCKERS, TEST_LINKS, examine_here, trial
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,10 +67,8 @@ def doctor(local: bool, json_wanted: bool) -> None:
     moved: set[str] = set()
     storage: paths.PathAnswers = {}
     if local:
-        done = subprocess.run(FACTS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
-        hosts["this host"] = structure(HostFacts, json.loads(done.stdout))
-        done = subprocess.run(BLOCKERS_COMMAND, capture_output=True, check=True, timeout=FACTS_S)
-        blockers["this host"] = structure(Blockers, json.loads(done.stdout))
+        hosts["this host"] = structure(HostFacts, asyncio.run(examine_here(HOST_FACTS, {})))
+        blockers["this host"] = structure(Blockers, asyncio.run(examine_here(MOVE_BLOCKERS, {})))
     else:
         state = call(GetStatus())
         volumes = state.volumes
@@ -92,7 +83,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
             links.update(zip(tests, pool.map(_links, tests, tests.values()), strict=True))
         if any(tests.values()):
             moved = moved_volumes(volumes, call(GetStatus()).volumes)
-        storage = paths.examine_used(hosts if _has_local_disks() else ())
+        storage = paths.examine_used(hosts if call(GetDisks()) else ())
     floating_ips, of_links = judge_links(tests, links, moved)
     of_storage, storage_paths = (
         [*paths.path_findings(storage), *paths.device_findings(storage), *privacy_findings(volumes)],
@@ -118,13 +109,6 @@ def doctor(local: bool, json_wanted: bool) -> None:
     render.show(report, _text(found, disks, floating_ips, storage_paths, len(hosts)), json_wanted)
     if any(each.weight is not Weight.NOTE for each in found):
         raise SystemExit(int(Exit.DEGRADED))
-
-
-def _has_local_disks() -> bool:
-    try:
-        return bool(call(GetDisks()))
-    except RequestRefused:  # This hactld is from a release without local disks.
-        return False
 
 
 def _facts(node: MemberStatus) -> HostFacts | str:

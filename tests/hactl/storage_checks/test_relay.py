@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from collections.abc import Awaitable, Callable
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
+from hactl.cli.hosts.doctor import doctor
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.nodes import RunTrial
 from hactl.storage_checks import relay
@@ -124,3 +128,41 @@ def test_a_result_is_kept_by_the_node_that_gets_it(tmp_path: Path) -> None:
     play(tmp_path, scene)
     found = PreflightResults(tmp_path).of("naa.1")
     assert found is not None and found.risk == "late-writes"
+
+
+@pytest.mark.parametrize(
+    ("act", "args", "words"),
+    [
+        ("host-facts", {"local_disks": "yes"}, []),
+        ("move-blockers", {}, []),
+        ("deleted-files", {"volume": "v1"}, ["v1"]),
+        ("test-links", {"tests": "[]"}, ["[]"]),
+        ("journals", {"since": "7"}, ["7"]),
+        ("measure-disk", {}, ["naa.1"]),
+    ],
+)
+def test_an_action_without_a_session_runs_its_program_with_only_its_own_arguments(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, act: str, args: dict[str, str], words: list[str]
+) -> None:
+    module, *rest = relay.PROGRAMS[act]
+    assert find_spec(module)
+    (tmp_path / "echo_words.py").write_text("import json, sys; print(json.dumps({'words': sys.argv[1:]}))")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setitem(relay.PROGRAMS, act, ("echo_words", *rest))
+    assert asyncio.run(Rig(tmp_path).do(act, **args)) == {"words": words}
+
+
+def test_the_local_doctor_judges_the_facts_of_the_programs_and_names_their_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    facts = {"version": "1", "kernel": "6", "clock": "hpet", "state_mb": 99}
+    lists = {name: [] for name in ("missing_modules", "missing_programs", "networks")}
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    for act, answer in ((relay.HOST_FACTS, facts | lists), (relay.MOVE_BLOCKERS, {"v1": ["sh"]})):
+        (tmp_path / f"{act}.py").write_text(f"print({json.dumps(answer)!r})")
+        monkeypatch.setitem(relay.PROGRAMS, act, (act, [], "devices"))
+    report = json.loads(CliRunner().invoke(doctor, ["--local", "--json"]).stdout)
+    assert [finding["check"] for finding in report["findings"]] == ["clock", "volume-busy"]
+    (tmp_path / f"{relay.HOST_FACTS}.py").write_text("raise SystemExit('no disks')")
+    error = CliRunner().invoke(doctor, ["--local"]).exception
+    assert isinstance(error, HaError) and str(error) == "its devices cannot be examined: no disks"
