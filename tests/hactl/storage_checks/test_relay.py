@@ -133,7 +133,7 @@ def test_a_result_is_kept_by_the_node_that_gets_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("act", "args", "words"),
     [
-        ("host-facts", {"local_disks": "yes"}, []),
+        ("host-facts", {"local-disks": "yes"}, []),
         ("move-blockers", {}, []),
         ("deleted-files", {"volume": "v1"}, ["v1"]),
         ("test-links", {"tests": "[]"}, ["[]"]),
