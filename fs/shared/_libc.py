@@ -46,16 +46,16 @@ LIBC.unshare.argtypes = [ctypes.c_int]
 LIBC.prctl.argtypes = [ctypes.c_int, *[ctypes.c_ulong] * 4]
 
 
-def _check(result: int, path: str | None = None) -> None:
-    if result != 0:
+def _check(result: int, path: str | None = None) -> int:
+    """Returns the result of a call that has succeeded."""
+    if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), path)
+    return result
 
 
 def syscall(*arguments: int | bytes | ctypes.Array[ctypes.c_char] | None) -> int:
-    result = int(LIBC.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
-    _check(min(result, 0))
-    return result
+    return _check(LIBC.syscall(*(ctypes.c_long(each) if isinstance(each, int) else each for each in arguments)))
 
 
 def mount(source: str, target: str, fstype: str, flags: int = 0, data: str = "") -> None:
@@ -134,9 +134,7 @@ def mount_briefly(source: str, fstype: str, flags: list[str]) -> None:
 
 
 def open_by_handle(mount_fd: int, kind: int, handle: bytes, flags: int) -> int:
-    fd = int(LIBC.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
-    _check(min(fd, 0))
-    return fd
+    return _check(LIBC.open_by_handle_at(mount_fd, struct.pack("=Ii", len(handle), kind) + handle, flags))
 
 
 def handle_of(file: int) -> tuple[int, bytes]:
@@ -148,15 +146,11 @@ def handle_of(file: int) -> tuple[int, bytes]:
 
 
 def inotify_init() -> int:
-    fd = int(LIBC.inotify_init1(os.O_CLOEXEC))
-    _check(min(fd, 0))
-    return fd
+    return _check(LIBC.inotify_init1(os.O_CLOEXEC))
 
 
 def inotify_add_watch(fd: int, path: str, mask: int) -> int:
-    watch = int(LIBC.inotify_add_watch(fd, os.fsencode(path), ctypes.c_uint32(mask)))
-    _check(min(watch, 0), path)
-    return watch
+    return _check(LIBC.inotify_add_watch(fd, os.fsencode(path), ctypes.c_uint32(mask)), path)
 
 
 def pidfd_open(pid: int) -> FileIO:
@@ -173,9 +167,7 @@ def pidfd_getfd(process: FileIO, fd: int) -> int:
 
 
 def memfd_create(name: str, *, inheritable: bool = False) -> int:
-    fd = int(LIBC.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
-    _check(min(fd, 0))
-    return fd
+    return _check(LIBC.memfd_create(name.encode(), 0 if inheritable else _MFD_CLOEXEC))
 
 
 def disconnect(connection: socket.socket) -> None:
@@ -185,7 +177,7 @@ def disconnect(connection: socket.socket) -> None:
 
 def ioctl_in_place(fd: int, request: int, buffer: bytearray) -> None:
     """With a buffer of more than 1 KiB, `fcntl.ioctl` keeps the GIL, so a call that waits would stop all threads."""
-    _check(min(LIBC.ioctl(fd, ctypes.c_ulong(request), ctypes.byref(ctypes.c_char.from_buffer(buffer))), 0))
+    _check(LIBC.ioctl(fd, ctypes.c_ulong(request), ctypes.byref(ctypes.c_char.from_buffer(buffer))))
 
 
 def file_identity(file: int) -> tuple[int, bytes]:
