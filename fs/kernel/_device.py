@@ -43,15 +43,17 @@ def is_free(device: str) -> bool | None:
         return False if error.errno == errno.EBUSY else None
 
 
-def retry_busy(action: Callable[[], T], within_s: float = _BUSY_WITHIN_S, poll_s: float = _BUSY_POLL_S) -> T:
-    """Tries again for a moment on EBUSY: the kernel drops its last references (of nfsd's file cache, of a process that
-    just ended) a little after the call that caused it returned."""
+def retry_busy(
+    action: Callable[[], T], within_s: float = _BUSY_WITHIN_S, poll_s: float = _BUSY_POLL_S, number: int = errno.EBUSY
+) -> T:
+    """Tries again for a moment after this error: the kernel drops its last references (of nfsd's file cache, of a
+    process that just ended) a little after the call that caused it returned."""
     deadline = time.monotonic() + within_s
     while True:
         try:
             return action()
         except OSError as error:
-            if error.errno != errno.EBUSY or time.monotonic() > deadline:
+            if error.errno != number or time.monotonic() > deadline:
                 raise
         time.sleep(poll_s)
 

@@ -28,7 +28,7 @@ from pathlib import Path
 
 from fs.kernel._device import device_number
 from fs.kernel.host_settings import IO_STATS, PASSTHROUGH_STATS
-from fs.shared._libc import Descriptor, read_text
+from fs.shared._libc import Descriptor, read_text, try_read_text
 
 SYS = Path("/sys")
 RECORDER_IO = Path("/run/hactl/recorder-io")
@@ -148,10 +148,7 @@ def _counters(device: Path) -> list[int]:
 
 
 def _read_counters(device: Path) -> list[int]:
-    try:
-        return [int(word) for word in read_text(f"{device}/stat").split()]
-    except OSError:
-        return []
+    return [int(word) for word in try_read_text(f"{device}/stat").split()]
 
 
 @contextlib.contextmanager

@@ -392,8 +392,5 @@ def _progress(array: str) -> str:
 
 
 def _users(member: str) -> str:
-    holders = Path("/sys/class/block") / kernel_name(member) / "holders"
-    try:
-        return ", ".join(sorted(each.name for each in holders.iterdir())) or "the kernel"
-    except OSError:
-        return "the kernel"
+    holders = (Path("/sys/class/block") / kernel_name(member)).glob("holders/*")
+    return ", ".join(sorted(each.name for each in holders)) or "the kernel"

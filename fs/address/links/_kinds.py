@@ -65,7 +65,7 @@ def delete_link(netlink: NetlinkSocket, index: int) -> None:
 def mac_of(volume: str, parent_mac: str) -> str:
     """One MAC per volume and node, the same at every start: locally administered, unicast."""
     digest = hashlib.sha256(f"{volume}@{parent_mac}".encode()).digest()
-    return ":".join(f"{byte:02x}" for byte in bytes([0x02]) + digest[:5])
+    return (bytes([0x02]) + digest[:5]).hex(":")
 
 
 def quiet_ipv6(link: str) -> None:

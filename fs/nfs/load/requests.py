@@ -23,19 +23,18 @@ import struct
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from fs.nfs.v3.wire.rpc import RpcCall, record
 from fs.peers import RENEWAL_REPLY_BYTES
 
 # -- 4: the call ---------------------------------------------------------------------------------------------------
 
-_LAST_FRAGMENT = 0x80000000
-_CALL, _RPC_VERSION, _NFS, _NULL = 0, 2, 100003, 0
-_XID = 1
+_NFS, _NULL, _XID = 100003, 0, 1
 NULL_REPLY_BYTES = 28
 """Of an accepted call: fragment header, xid, and five words."""
 
 
 def null_call(version: int = 4) -> bytes:
-    return struct.pack("!11I", _LAST_FRAGMENT | 40, _XID, _CALL, _RPC_VERSION, _NFS, version, _NULL, 0, 0, 0, 0)
+    return record(RpcCall(_NFS, version, _NULL).encode(_XID))
 
 
 # -- 2 and 5: the queues ---------------------------------------------------------------------------------------------

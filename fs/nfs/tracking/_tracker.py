@@ -29,7 +29,7 @@ from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, ENTRANCE, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
-from fs.shared._libc import read_text
+from fs.shared._libc import read_text, try_read_text
 
 _POLL_S = 0.004
 _READY_WITHIN_S = 10.0
@@ -168,11 +168,7 @@ class Tracker:
             return IdleClients()
 
     def _is_ours(self, pid: int, *options: str) -> bool:
-        wanted = {os.fsencode(word) for word in (str(self.pipefs), *options)}
-        try:
-            return wanted <= set(Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0"))
-        except OSError:
-            return False
+        return {str(self.pipefs), *options} <= set(try_read_text(f"/proc/{pid}/cmdline").split("\0"))
 
     def prepare(self) -> None:
         if self.pid() is None:
@@ -225,12 +221,7 @@ class Tracker:
 
 def _running(name: str) -> list[int]:
     """The processes with this name. Unlike `cmdline`, `comm` can be read if a process hangs."""
-    found = []
-    for comm in Path("/proc").glob("[0-9]*/comm"):
-        with contextlib.suppress(OSError):
-            if read_text(comm).strip() == name:
-                found.append(int(comm.parent.name))
-    return found
+    return [int(comm.parent.name) for comm in Path("/proc").glob("[0-9]*/comm") if try_read_text(comm).strip() == name]
 
 
 def _open_files(pid: int) -> set[str]:

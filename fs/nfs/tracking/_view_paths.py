@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from fs.kernel.words import quote
+from fs.shared._libc import Descriptor
 
 REFUSED = b"refused"
 """The answer for an identity that belongs to no view."""
@@ -37,13 +38,10 @@ class ViewPaths:
             return None
 
     def ask(self, identities: Iterable[str]) -> None:
-        with suppress(OSError):  # hactld does not listen, or is behind.
-            pipe = os.open(self._pipe, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-            try:
-                for identity in identities:
-                    os.write(pipe, identity.encode())
-            finally:
-                os.close(pipe)
+        # An error means that hactld does not listen, or is behind.
+        with suppress(OSError), Descriptor(os.open(self._pipe, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)) as pipe:
+            for identity in identities:
+                os.write(pipe, identity.encode())
 
     def listen(self) -> int:
         """Returns a descriptor for `questions`. It is open for writing too, so that it never reports an end."""

@@ -7,10 +7,10 @@ import contextlib
 import errno
 import json
 import socket
-import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
+from fs.kernel._device import retry_busy
 from fs.nfs.v3.wire import questions
 from fs.nfs.v3.wire._transport import bind, start_task
 from fs.nfs.v3.wire.questions import LINE_BYTES_MAX, Question
@@ -33,14 +33,7 @@ def hand_over(channel: socket.socket, addresses: Collection[str], ports: Collect
 
 def _bind_when_free(addresses: Collection[str], port: int) -> list[socket.socket]:
     """The previous parser has been killed, but may not have closed its sockets yet."""
-    deadline_s = time.monotonic() + _PORT_FREE_WITHIN_S
-    while True:
-        try:
-            return bind(addresses, port)
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE or time.monotonic() > deadline_s:
-                raise
-        time.sleep(_POLL_S)
+    return retry_busy(lambda: bind(addresses, port), _PORT_FREE_WITHIN_S, _POLL_S, errno.EADDRINUSE)
 
 
 async def answer_parser(channel: socket.socket, answerers: Answerers) -> str:
