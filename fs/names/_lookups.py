@@ -98,7 +98,7 @@ class _Lookup:
         try:
             user = pwd.getpwuid(uid)
         except KeyError:
-            self._fail(_sources.identity_failure(uid, group=False, found=False))
+            self._fail(_sources.identity_failure(uid, group=False))
             return ()
         name, groups, count = os.fsencode(user.pw_name), (ctypes.c_uint * _GROUPS_MAX)(), ctypes.c_int(_GROUPS_MAX)
         self._fail(_sources.group_list_failure(name))
@@ -112,14 +112,14 @@ class _Lookup:
             except _idmap.OtherDomain:
                 return ()
         if number is None:
-            self._fail(_sources.identity_failure(name.rpartition(b"@")[0], group=group, found=False))
+            self._fail(_sources.identity_failure(name.rpartition(b"@")[0], group=group))
         return () if number is None else (str(number),)
 
     def _nfs4_name(self, number: int, *, group: bool) -> Fact:
         with _mapper.loaded(self._host_name_resolves) as library:
             name = _idmap.name_of(library, number, group=group)
         if name is None:
-            self._fail(_sources.identity_failure(number, group=group, found=False))
+            self._fail(_sources.identity_failure(number, group=group))
         return () if name is None else (name,)
 
     def _host_name_resolves(self) -> bool:

@@ -49,10 +49,10 @@ def address_failure(address: str, *, found: bool) -> str:
     return _failure("hosts", "gethostbyaddr_r", lambda function: _status(function, *key, hosts=True), found)
 
 
-def identity_failure(key: bytes | int, *, group: bool, found: bool) -> str:
+def identity_failure(key: bytes | int, *, group: bool) -> str:
     names = ("getgrnam_r", "getgrgid_r") if group else ("getpwnam_r", "getpwuid_r")
     name, argument = (names[0], key) if isinstance(key, bytes) else (names[1], ctypes.c_uint(key))
-    return _failure("group" if group else "passwd", name, lambda function: _status(function, argument), found)
+    return _failure("group" if group else "passwd", name, lambda function: _status(function, argument), found=False)
 
 
 def group_list_failure(user: bytes) -> str:

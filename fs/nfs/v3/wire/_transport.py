@@ -97,16 +97,6 @@ class RpcServer:
         self.datagrams[own] = RpcDatagrams(self.program, own)
         await asyncio.get_running_loop().create_datagram_endpoint(lambda: self.datagrams[own], sock=sock)
 
-    async def close(self) -> None:
-        """The ports are free when this returns."""
-        for listener in self._listeners:
-            listener.close()
-        for datagrams in self.datagrams.values():
-            datagrams.transport.abort()
-        for writer in self._remote:
-            writer.transport.abort()
-        await asyncio.sleep(0)  # asyncio closes the sockets in the next turn of its loop.
-
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError, rpc.MalformedXdr):
             if (peer := writer.get_extra_info("peername")) is None:

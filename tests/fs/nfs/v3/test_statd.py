@@ -19,7 +19,7 @@ from fs.address._peer_file import PeerFile
 from fs.kernel._record import Record
 from fs.kernel.record import Room
 from fs.nfs.exports._exportd import Located
-from fs.nfs.v3 import _lockd, _monitor
+from fs.nfs.v3 import _lockd, _monitor, _parser
 from fs.nfs.v3._monitor import StatusMonitor
 from fs.nfs.v3._monitor_record import MonitorRecord
 from fs.nfs.v3._mountd import MountService
@@ -98,7 +98,23 @@ async def listening(server, address="127.0.0.1"):
     try:
         yield [each.getsockname()[1] for each in sockets]
     finally:
-        await server.close()
+        for listener in server._listeners:
+            listener.close()
+        for connection in (*server.datagrams.values(), *server._remote):
+            connection.transport.abort()
+        await asyncio.sleep(0)  # asyncio closes the sockets in the next turn of its loop.
+
+
+def test_a_port_is_awaited_while_the_previous_parser_has_it(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as previous:
+        port = previous.getsockname()[1]
+        monkeypatch.setattr("time.sleep", lambda seconds: previous.close())
+        tcp, udp = _parser._bind_when_free(["127.0.0.1"], port)
+    with tcp, udp:
+        assert tcp.getsockname() == udp.getsockname() == ("127.0.0.1", port)
+        monkeypatch.setattr(_parser, "_PORT_FREE_WITHIN_S", 0)
+        with pytest.raises(OSError, match="already in use"):
+            _parser._bind_when_free(["127.0.0.1"], port)
 
 
 def mount_service(tmp_path, *, insecure=False):
