@@ -19,7 +19,7 @@ from pathlib import Path
 from fs.mount.snapshots import is_name, made_unix_s
 from hactl.backup.programs import BackupPrograms, ProgramFailed
 from hactl.backup.settings import SshHost
-from hactl.errors import HaError
+from hactl.errors import Exit, HaError
 from hactl.protocol.codec import decode
 from hactl.snapshots.requests import SnapshotRow
 
@@ -158,7 +158,7 @@ class VolumeSite(SecondSite):
             if HOLD not in copies[-1].holds:
                 self._run(self._hactl("hold", copies[-1].name, "--tag", HOLD))
         except ProgramFailed as error:
-            if error.status not in (1, 2):
+            if error.status != Exit.REFUSED:
                 raise
             return "the second site cannot hold the newest copy; it needs all its nodes, with a current release"
         for older in copies[:-1] if release else ():

@@ -41,8 +41,8 @@ import json, pathlib, subprocess, sys
 verb, _, *words = sys.argv[3:]
 top = pathlib.Path.cwd().parent
 rows = json.loads((top / "rows").read_text()) if (top / "rows").exists() else []
-if verb in ("hold", "release") and (top / "release-0.4.0").exists():
-    sys.exit(2)
+if verb in ("hold", "release") and (top / "refuses-holds").exists():
+    sys.exit(1)
 if verb == "create":
     subprocess.run(["cp", "-a", ".", top / f"snapshot{len(rows)}"], check=True)
     rows.append({"name": f"snapshot{len(rows)}", "size_bytes": 1, "used_percent": 1, "mounted": False})
@@ -296,7 +296,7 @@ def test_a_new_primary_ends_the_copy_of_the_former_one_which_cannot_publish_anyt
 
 
 def test_a_second_site_without_holds_gets_its_copy_and_a_warning(sites):
-    (sites.top / "site/release-0.4.0").touch()
+    (sites.top / "site/refuses-holds").touch()
     (sites.files / "a").write_text("a")
     assert ["cannot hold" in sites.run(VolumeSite) for _ in range(2)] == [True, True]
     assert describe(sites.newest(VolumeSite)) == describe(sites.files)

@@ -423,12 +423,12 @@ def test_the_lease_is_shortened_before_the_grace_period(daemon, monkeypatch):
 def test_a_rename_lists_the_timers_that_keep_the_old_name(daemon, monkeypatch, tmp_path):
     answer(daemon, {**STATE, "volumes": [VOLUME]})
     (tmp_path / "timers.target.wants").mkdir()
-    for unit in ("hactl-backup@v1.timer", "hactl-backup@v10.timer"):
+    for unit in ("hactl-snapshot@v1.timer", "hactl-snapshot@v10.timer"):
         (tmp_path / "timers.target.wants" / unit).touch()
     monkeypatch.setattr("hactl.cli.volume.change.ENABLED_UNITS", tmp_path)
     run("init", "demo", "--node", f"{os.uname().nodename}=1,192.0.2.11", "--dir", str(tmp_path))
     warned = run("volume", "rename", "v1", "db", "--plan", "--config", str(tmp_path / "hactl.toml")).stderr
-    assert "set up hactl-backup@db.timer instead" in warned and "v10" not in warned
+    assert "set up hactl-snapshot@db.timer instead" in warned and "v10" not in warned
 
 
 def test_growing_has_the_host_of_each_leg_rescan_its_disk(daemon, monkeypatch):
