@@ -7,8 +7,10 @@ seals, is said by `keys` in the configuration, by their ids. So the file may hol
 from __future__ import annotations
 
 import hashlib
+import re
 
 KEY_BYTES = 32
+_KEY = re.compile("[0-9a-fA-F]{2}" * KEY_BYTES)
 
 KEYS_MAX = 2
 
@@ -19,21 +21,15 @@ class BadKeys(Exception):
 
 def parse(text: str) -> tuple[bytes, ...]:
     """The keys in the order of the file. Raises BadKeys."""
-    lines = [line.strip() for line in text.splitlines()]
-    found = []
-    for line in (line for line in lines if line and not line.startswith("#")):
-        try:
-            key = bytes.fromhex(line)
-        except ValueError:
-            key = b""
-        if len(key) != KEY_BYTES or len(line) != 2 * KEY_BYTES:
-            raise BadKeys(f"not {2 * KEY_BYTES} hex digits")
-        found.append(key)
+    lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
+    if not all(map(_KEY.fullmatch, lines)):
+        raise BadKeys(f"not {2 * KEY_BYTES} hex digits")
+    found = tuple(map(bytes.fromhex, lines))
     if not found:
         raise BadKeys("the file contains no key")
     if len(set(found)) < len(found) or len(found) > KEYS_MAX:
         raise BadKeys(f"the file has {len(found)} keys, but may have at most {KEYS_MAX}, all different")
-    return tuple(found)
+    return found
 
 
 def to_text(keys: tuple[bytes, ...]) -> str:

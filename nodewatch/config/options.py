@@ -6,7 +6,7 @@ They are read here, for the file has one parser, and node watch must know whethe
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 RESERVATION, POWER, WATCHDOG = LEVELS = ("reservation", "power", "watchdog")
@@ -70,15 +70,12 @@ class Fencing:
 def check_fencing(fencing: Fencing, nodes: Collection[str], *, watchdog: bool) -> None:
     """`nodes`: those that may serve. `watchdog`: the file has one. Raises Wrong."""
     for index, agent in enumerate(fencing.agents):
-        _check_agent(index, agent, nodes)
-        if agent.node in [each.node for each in fencing.agents[:index]]:
-            problem = f"{agent.node} already has an agent"
-            raise Wrong("fencing.agent", "node", problem, "give each node one agent", index=index)
-    for index, agent in enumerate(fencing.clients):
-        _check_power(agent, index, "fencing.client")
-        if agent.node in [each.node for each in fencing.clients[:index]]:
-            problem = f"{agent.node} already has an agent"
-            raise Wrong("fencing.client", "address", problem, "give each client one agent", index=index)
+        if agent.node not in nodes:
+            action = f"it must be one of {', '.join(sorted(nodes))}"
+            raise Wrong("fencing.agent", "node", f"{agent.node!r} is not valid", action, index=index)
+        _check_agent(fencing.agents, index, "fencing.agent", key="node", host="node")
+    for index in range(len(fencing.clients)):
+        _check_agent(fencing.clients, index, "fencing.client", key="address", host="client")
     levels = fencing.levels
     if RESERVATION not in levels:
         problem = '"reservation" is missing, but this level is always required'
@@ -97,17 +94,14 @@ def check_fencing(fencing: Fencing, nodes: Collection[str], *, watchdog: bool) -
         raise Wrong("fencing", "distrust", problem, 'add "power" or "watchdog" to levels')
 
 
-def _check_agent(index: int, agent: Agent, nodes: Collection[str]) -> None:
-    if agent.node not in nodes:
-        action = f"it must be one of {', '.join(sorted(nodes))}"
-        raise Wrong("fencing.agent", "node", f"{agent.node!r} is not valid", action, index=index)
-    _check_power(agent, index, "fencing.agent")
-
-
-def _check_power(agent: Agent, index: int, section: str) -> None:
+def _check_agent(agents: Sequence[Agent], index: int, section: str, *, key: str, host: str) -> None:
+    """`key` names the agent's host in that section, and `host` is what messages call it."""
+    agent = agents[index]
     if agent.agent in _NO_POWER:
         problem = f"{agent.agent} {_NO_POWER[agent.agent]}: it does not power the node off"
         raise Wrong(section, "agent", problem, "use an agent that switches power", index=index)
+    if agent.node in [each.node for each in agents[:index]]:
+        raise Wrong(section, key, f"{agent.node} already has an agent", f"give each {host} one agent", index=index)
 
 
 def agent_options(section: str, index: int, given: Mapping[str, object]) -> dict[str, str]:
