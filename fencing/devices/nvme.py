@@ -55,7 +55,6 @@ class Command:
 _PERSIST = 3 << 30
 _EXTENDED = 1
 _PASSTHROUGH = struct.Struct("=BBHIIIQQII6III")
-PASSTHROUGH_BYTES = _PASSTHROUGH.size
 _HEADER = struct.Struct("<IBHxxB")
 _PART_BYTES = {True: 64, False: 24}
 """Of a report's header, and of each entry: with host identifiers of 16 bytes, and of 8."""

@@ -50,7 +50,6 @@ TAG_BYTES = 16 + _STAMP_BYTES
 """What follows the body."""
 MAX_DATAGRAM = 4096
 """Nearly all fit an Ethernet frame. IP cuts the one that does not: all that a leader knows of dozens of revocations."""
-MAX_BODY = MAX_DATAGRAM - HEADER_BYTES - TAG_BYTES
 WINDOW = 256
 """How far behind the newest frame a late one may be."""
 

@@ -37,7 +37,7 @@ def test_the_kernels_structure_is_as_a_c_program_prints_it() -> None:
         "02030000" "00000000" "00000000000000000000000000000000"  # cdw10 .. cdw15
         "20bf0200" "00000000"  # timeout, result
     )  # fmt: skip
-    assert len(packed) == nvme.PASSTHROUGH_BYTES == 72
+    assert len(packed) == 72
 
 
 @pytest.mark.parametrize(

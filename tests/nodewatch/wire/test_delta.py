@@ -8,7 +8,7 @@ import random
 import pytest
 
 from nodewatch.wire.delta import ReceivedTable, SentTable
-from nodewatch.wire.frames import MAX_BODY
+from nodewatch.wire.frames import HEADER_BYTES, MAX_DATAGRAM, TAG_BYTES
 from nodewatch.wire.heartbeat import Malformed, NodeStatus, PeerEntry, Pulse, RevocationOrder, decode_status
 
 READER, PULSE = PeerEntry(1, 2, 77, 0, 0, 3, 4, 1), Pulse(9, 5, 0)
@@ -46,7 +46,7 @@ def test_heartbeats_and_their_answers_may_get_lost() -> None:
 def test_the_most_that_a_leader_can_know_fits_and_is_not_repeated() -> None:
     dice, sent = random.Random(1), SentTable()
     whole = status({number: dice.getrandbits(64) for number in range(2, 65)})
-    assert len(heartbeat(sent, whole, 0)) <= MAX_BODY
+    assert HEADER_BYTES + len(heartbeat(sent, whole, 0)) + TAG_BYTES <= MAX_DATAGRAM
     assert len(heartbeat(sent, whole, sent.version)) < 80
 
 
