@@ -104,7 +104,7 @@ def recommended_timing(token: int = TOKEN_MS) -> Timing:
 def bridged_token(timing: Timing) -> int:
     """The longest token, in steps of 50, that this timing's lease bridges; never below corosync's shortest."""
     longest = _longest_token(timing)
-    return max(TOKEN_MIN_MS, longest - longest % LEASE_STEP_MS if longest >= LEASE_STEP_MS else 0)
+    return max(TOKEN_MIN_MS, longest - longest % LEASE_STEP_MS)
 
 
 def _longest_token(timing: Timing) -> int:

@@ -186,7 +186,7 @@ class HeldGates:
         self._gates: dict[str, Gate] = {}
 
     def take(self, volume: str, gate: Gate, attach: bytes, stay: bytes) -> bool:
-        """Is it exact? `attach` and `stay` are b"" if hactld is of a release that does not know such gates."""
+        """Is it exact? It cannot be without `attach` and `stay`."""
         if self._exact and attach and stay:
             try:
                 error = gate.make_exact(attach, stay, self._gates.get(volume))

@@ -89,13 +89,6 @@ class Promises:
             self.restored[node] = mark
 
 
-def kth_smallest(values: Iterable[int], k: int) -> int | None:
-    """The value by which at least `k` of `values` have passed; None when there are fewer than k.
-    k counts from 1."""
-    ordered = sorted(values)
-    return ordered[k - 1] if 0 < k <= len(ordered) else None
-
-
 @dataclass(slots=True, kw_only=True, eq=False)
 class StandingOrder:
     order: RevocationOrder
@@ -224,7 +217,8 @@ class RevocationTable:
         standing = self.revoked(node)
         if standing is None or not self.confirmed(node):
             return None
-        promised = kth_smallest(standing.ends.values(), self.needed)
+        ends = sorted(standing.ends.values())
+        promised = ends[self.needed - 1] if len(ends) >= self.needed else None
         return min(at_ms for at_ms in (promised, standing.accepted_ms) if at_ms is not None)
 
     def promisers(self, node: int) -> list[int]:

@@ -59,7 +59,7 @@ class _Opened(NamedTuple):
 
 
 class Session:
-    def __init__(self, ciphers: tuple[Cipher, ...], since_seq: int) -> None:
+    def __init__(self, ciphers: tuple[Cipher, ...]) -> None:
         self.ciphers = ciphers
         """One for each cluster key that is accepted."""
         self.window = ReplayWindow()
@@ -67,7 +67,7 @@ class Session:
         """The newest heartbeat received."""
         self.beat_ms = 0
         self.opened: deque[_Opened] = deque(maxlen=_COPIES_KEPT)
-        self.since_seq = since_seq
+        self.since_seq = 0
         """Our own newest heartbeat when this session became the present one."""
         self.newest_format = frames.NEWEST_FORMAT
         """Of those that the process knows."""
@@ -272,8 +272,7 @@ class Admission:
 
     def _admit(self, source: str, link: int, datagram: bytes, now_ms: int, my_seq: int) -> Admitted | Copy | str:
         screened, self._screened = self._screened, None
-        passed = screened is not None and screened[0] is datagram
-        header = screened[1] if passed and screened is not None else self._screen(source, link, datagram, now_ms)
+        header = screened[1] if screened and screened[0] is datagram else self._screen(source, link, datagram, now_ms)
         if isinstance(header, str):
             return header
         peer = self._peers[header.sender]
@@ -282,7 +281,7 @@ class Admission:
             copy = self._copy(known, header.sender, datagram, link, now_ms)
             if copy is not None:
                 return copy if known is peer.present else ""
-        session = known or Session(self._ciphers(header.sender, header.generation), my_seq)
+        session = known or Session(self._ciphers(header.sender, header.generation))
         body = session.open(datagram)
         if body is None:
             return frames.WRONG_KEY

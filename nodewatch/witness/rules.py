@@ -259,8 +259,7 @@ class Arbitration:
         if self.phase != Phase.IDLE:
             return None
         self.waits_for = now.hindrance or ("" if now.first else "another node on this side is claiming it")
-        due = self._due_ms(now)
-        if self.waits_for or due is None or now.now_ms < due:
+        if self.waits_for or now.now_ms < self._due_ms(now):
             return None
         expected = self.expected()
         if len(expected) * 2 <= len(self.wwids):
@@ -278,11 +277,11 @@ class Arbitration:
 
     def force(self, now_ms: int) -> RaceCall | None:
         """The operator says that the silent half is off. None while a majority is heard, or W is in use here."""
-        if self._half_since_ms is None or self.phase in (Phase.RACING, Phase.USING):
+        if self._half_since_ms is None or self.may_use:
             return None
         return self._call({}, now_ms, forced=True)
 
-    def _due_ms(self, now: Situation) -> int | None:
+    def _due_ms(self, now: Situation) -> int:
         assert self._half_since_ms is not None
         wait_ms = self.head_start_ms if now.opposed and not now.serves else 0
         due = max(self._half_since_ms + wait_ms, self._retry_ms)

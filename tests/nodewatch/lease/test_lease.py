@@ -7,7 +7,6 @@ import pytest
 from nodewatch.config.quorum import majority
 from nodewatch.config.timing import ROUNDING_MS, Timing
 from nodewatch.lease.own import OwnLease, kth_largest
-from nodewatch.lease.promises import kth_smallest
 
 
 def test_default_timing_breaks_no_promise() -> None:
@@ -114,4 +113,3 @@ def test_two_majorities_always_meet() -> None:
 
 def test_kth_values() -> None:
     assert [kth_largest([5, 1, 9], k) for k in (0, 1, 2, 3, 4)] == [None, 9, 5, 1, None]
-    assert [kth_smallest([5, 1, 9], k) for k in (0, 1, 2, 3, 4)] == [None, 1, 5, 9, None]
