@@ -78,12 +78,6 @@ def survey(lun: Lun, identity: Identity, numbers: Mapping[str, int]) -> Standing
             problem=LabelProblem.WRONG_CLUSTER,
             next_action="check whether this node should have access to this disk",
         )
-    return _standing(lun, state, label, identity, numbers)
-
-
-def _standing(
-    lun: Lun, state: ReservationState, label: Label, identity: Identity, numbers: Mapping[str, int]
-) -> Standing:
     ours = [key for key in map(Key.parse, state.keys) if key.belongs_to(identity.tag)]
     highest = max([label.epoch, *(key.epoch for key in ours)])
     holders = [key for key in ours if key.value in state.holders]

@@ -58,13 +58,11 @@ def look_at(device: str) -> Disk:
     disk = _listed(device)
     if not disk.wwid:
         return disk
-    labels = DiskLabels(device, disk.wwid)
-    try:
-        found = labels.read()
-    except FencingError as error:
-        return replace(disk, label=error, foreign=_has_other_data(labels, error))
-    finally:
-        labels.close()
+    with contextlib.closing(DiskLabels(device, disk.wwid)) as labels:
+        try:
+            found = labels.read()
+        except FencingError as error:
+            return replace(disk, label=error, foreign=_has_other_data(labels, error))
     if not found:
         return disk
     with contextlib.suppress(OSError):  # whoever uses the disk finds that it is too small

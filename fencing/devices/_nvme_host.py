@@ -7,6 +7,7 @@ import os
 import stat
 import uuid
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pyudev
@@ -55,16 +56,13 @@ def read_notifications(controller: str) -> Iterator[str]:
     device = f"/dev/{controller}"
     if not stat.S_ISCHR(os.stat(device).st_mode):
         raise OSError(errno.EINVAL, "not an NVMe controller", device)
-    commands = Passthrough(device)
-    try:
+    with closing(Passthrough(device)) as commands:
         for _ in range(NOTIFICATIONS_MAX):
             answer = commands.send(nvme.notification_log(), ALL_NAMESPACES, admin=True)
             found = commands.parse(nvme.parse_notification, answer)
             if not found:
                 return
             yield found
-    finally:
-        commands.close()
 
 
 def _host_id_of(controller: str, sysfs: Path) -> bytes:

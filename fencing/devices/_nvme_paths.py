@@ -44,14 +44,11 @@ class NvmePaths(ForwardingPort):
         """`paths` counts the paths that there are now. OSError as of `open_port`, whose port must be able to read on
         several threads at a time."""
         self._port = open_port(device)
+        self.device = self._port.device
         self._paths = paths
         self._answer_s = answer_s
         self._threads = ThreadPoolExecutor(WAITING_MAX, thread_name_prefix=f"read-{os.path.basename(device)}")
         self._waiting: set[Future[ReservationState]] = set()
-
-    @property
-    def device(self) -> str:
-        return self._port.device
 
     def read(self) -> ReservationState:
         """The first answer to a read that this call sent: none that was sent before it counts."""

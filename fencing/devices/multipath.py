@@ -104,7 +104,7 @@ class MultipathPort:
     def __init__(self, device: str, group: PathGroup, *, mapped: bool = True) -> None:
         self.mapped = mapped
         """Whether a dm-multipath device is above the paths."""
-        self._device = device
+        self.device = device
         self._group = group
         self._key = 0
         self._joined: set[str] = set()
@@ -117,10 +117,6 @@ class MultipathPort:
         self._last: list[str] = []
         """Devices of paths that failed, the latest failure last."""
 
-    @property
-    def device(self) -> str:
-        return self._device
-
     def read(self) -> ReservationState:
         """Not without rule 1: what was read would be taken for the state of a disk that may be written."""
         self._settle()
@@ -128,7 +124,7 @@ class MultipathPort:
         state = self._through_any(self._in_order(), lambda path: path.read())
         if self._unsettled and self._key in state.keys:
             what = "the reservation key is registered, but no path reports it as its own"
-            raise NotDelivered(what, device=self._device, operation="read", own_key=self._key)
+            raise NotDelivered(what, device=self.device, operation="read", own_key=self._key)
         return state
 
     def capabilities(self) -> Capabilities:
@@ -204,7 +200,7 @@ class MultipathPort:
                 else:
                     failed[path.device] = path, error
         else:
-            raise NotDelivered("its paths keep changing", device=self._device, operation="register", own_key=key)
+            raise NotDelivered("its paths keep changing", device=self.device, operation="register", own_key=key)
         if not self._joined:
             self._unsettled = True
             raise self._worst([error for _, error in failed.values()], "register")
@@ -308,7 +304,7 @@ class MultipathPort:
             for error in sorted(errors, key=is_shortage, reverse=True):  # it might have answered on that path
                 if isinstance(error, kind):
                     return error
-        return NotDelivered("there is no path to it", device=self._device, operation=operation)
+        return NotDelivered("there is no path to it", device=self.device, operation=operation)
 
 
 def join(path: ReservationPort, key: int) -> bool:

@@ -11,6 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import closing
 
 from fencing.devices._disk import DiskLabels, RawDisk, in_use, is_nvme, label_on, size_bytes, wwid
 from fencing.devices._nvme_paths import NvmePaths
@@ -75,11 +76,8 @@ class ScratchDisk:
         used = in_use(self._head)
         if used:
             return used
-        labels = DiskLabels(self._active[0], self._wwid)
-        try:
+        with closing(DiskLabels(self._active[0], self._wwid)) as labels:
             label, what = label_on(labels)
-        finally:
-            labels.close()
         if label is None:
             return what or self._data()
         if cluster_tag(label.cluster_uuid) != self._tag:

@@ -159,10 +159,8 @@ class _Check:
 
     def _clean_up(self) -> None:
         remove = f"remove it with: sg_persist --out --register --param-rk={show_key(self._key)}"
-        try:
+        with suppress(PortError):  # what is read back counts
             self._port.register(self._key, 0)
-        except PortError:
-            pass  # what is read back counts
         try:
             left = self._key in self._port.read().keys
         except PortError as error:

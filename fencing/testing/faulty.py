@@ -47,6 +47,7 @@ class FaultyPort(ForwardingPort):
     (`_scsi_paths.BlockPath`)."""
 
     def __init__(self, port: ReservationPort, choose: Chooser) -> None:
+        self.device = port.device
         self._port = port
         self._choose = choose
         self._late: Callable[[], object] | None = None
@@ -57,10 +58,6 @@ class FaultyPort(ForwardingPort):
         if late is not None:
             with suppress(PortError):
                 late()
-
-    @property
-    def device(self) -> str:
-        return self._port.device
 
     def close(self) -> None:
         self._port.close()
