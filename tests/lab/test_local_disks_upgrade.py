@@ -1,6 +1,7 @@
 """A cluster that the previous release created on local disks goes through a rolling upgrade."""
 
 import json
+import re
 
 import pytest
 
@@ -132,21 +133,25 @@ class Site:
         assert primary.sh(dump, timeout_s=WAIT_S).split()[0] == self.contents.state.split()[0]
 
     def check_mail(self):
-        """Both releases must notice the loss of a host and its return, and the leader must report them."""
+        """The leader must report a failed backup, and its end. The loss of a drained node sends no mail."""
 
-        def await_mail(beginning):
+        def await_mail(pattern):
             def arrived():
-                return any(each.startswith(beginning) and "n3" in each for each in self.inbox.subjects())
+                return any(re.match(pattern, subject) for subject in self.inbox.subjects())
 
-            wait_until(arrived, f"a mail that begins with {beginning!r}", WAIT_S, 3)
+            wait_until(arrived, f"a mail about {pattern!r}", WAIT_S, 3)
+
+        def sees_the_loss(node):
+            return "node-unreachable" in {each["code"] for each in status([node])["problem_details"]}
 
         self.inbox.skip()
+        hactl(self.n2, f"volume backup set-offsite v1 absent@{self.client.addresses[LAN]} --directory /copies")
+        await_mail("volume v1: .* has failed")
+        hactl(self.n2, "volume backup remove v1 offsite")
         self.n3.power.off()
-        await_mail("node n3: unreachable")
-        for node in self.servers:
-            assert "node-unreachable" in {each["code"] for each in status([node])["problem_details"]}
+        wait_until(lambda: all(map(sees_the_loss, self.servers)), "both servers to miss n3", WAIT_S, 1)
         self.n3.power.on()
-        await_mail("resolved: ")
+        await_mail("resolved: .* has failed")
 
 
 @pytest.mark.parametrize("leader_is", ["first", "last"])
