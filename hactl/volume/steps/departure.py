@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import Protocol, TypeVar
 
 from fs._service import VolumeService
 from hactl.volume.state_machine import VolumeStep
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.idle_wait import UPKEEP_S, IdleWait
+from hactl.volume.storage.fenced_disk import FencedDisk
+from hactl.volume.timeline import Timeline
 
-if TYPE_CHECKING:
-    from hactl.volume.steps.executor import Executor
-
+T = TypeVar("T")
 FINISH_S = 2.0
 """How long the address waits for running requests of clients. They take milliseconds, unless the disk is slow or does
 not answer; all clients wait meanwhile."""
@@ -24,10 +25,30 @@ UNITS_S = 30.0
 serves clients meanwhile."""
 
 
+class VolumeThreads(Protocol):
+    """The part of `executor.Executor` that a departure uses."""
+
+    timeline: Timeline
+    disk: FencedDisk
+
+    @property
+    def busy(self) -> bool: ...
+    def progress(self, running: VolumeStep | None) -> int: ...
+    def begin_busy(self, limit_s: float) -> None: ...
+    def end_busy(self) -> None: ...
+    def within(self, limit_s: float, call: Callable[[], T]) -> T: ...
+    def start_long(self, call: Callable[[VolumeService], T]) -> asyncio.Future[T]: ...
+    async def finish_long_calls(self) -> None: ...
+    async def on_service(self, call: Callable[[VolumeService], T]) -> T: ...
+    async def on_units(self, do: Callable[[VolumeService], str]) -> bool: ...
+    async def timed(self, name: str, call: Callable[[VolumeService], None]) -> None: ...
+    async def tend_clients(self) -> None: ...
+
+
 class Departure:
     """All methods run on the event loop, and use the threads of the executor."""
 
-    def __init__(self, volume: str, executor: Executor, gate: GateKeeper) -> None:
+    def __init__(self, volume: str, executor: VolumeThreads, gate: GateKeeper) -> None:
         self._executor, self._timeline = executor, executor.timeline
         self.idle_wait = IdleWait(
             volume=volume,
