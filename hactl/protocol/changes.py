@@ -204,14 +204,11 @@ def to_json(change: ChangeRequest) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VolumeChange(SettingChanges, FromAnyRelease):
+class VolumeChange(ChangeSettings, FromAnyRelease):
     """Any `ChangeRequest`, as it is sent to the node that serves the volume."""
 
-    volume: str
-    name: str | None = None
     grow: bool = False
     snapshot_percent: int | None = None
-    force: bool = False
     joins: tuple[str, ...] = ()
     leaves: str = ""
     witness: str = ""
@@ -219,11 +216,6 @@ class VolumeChange(SettingChanges, FromAnyRelease):
     copy_mb_s: int = 0
     cancel: bool = False
     compare: str = ""
-    snapshot_schedule: str | None = None
-    protect_days: int | None = None
-    adaptive_protection: bool | None = None
-    replaces: str | None = None
-    accept_risk: bool | None = None
     leg_deadline_s: int | None = None
     compare_days: int | None = None
     retry: str = ""
