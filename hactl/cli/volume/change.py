@@ -269,6 +269,17 @@ def change_stopped(change: ChangeSettings, config: Path) -> None:
     call(RescanDisks(volume=change.volume, after="volume set"))
 
 
+def change_without_move(
+    before: VolumeStatus, change: ChangeSettings, config: Path, done: Callable[[VolumeStatus], bool]
+) -> None:
+    """Changes a stopped or a served volume, and waits until the status shows that."""
+    if is_stopped(before):
+        change_stopped(change, config)
+    else:
+        set_volume(able_server(before), change)
+    wait_for_volume(before.name, done, READ_BACK_S)
+
+
 def _change_served(
     state: ClusterStatus, before: VolumeStatus, change: ChangeSettings, *, planning: bool, timeout_s: float
 ) -> None:

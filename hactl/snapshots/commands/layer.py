@@ -21,15 +21,7 @@ from fs.mount.thin.schedule import SnapshotSchedule
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option, confirm, warn, yes_option
-from hactl.cli.volume.change import (
-    NO_STALL,
-    READ_BACK_S,
-    able_server,
-    change_stopped,
-    is_stopped,
-    set_volume,
-    wait_for_volume,
-)
+from hactl.cli.volume.change import NO_STALL, change_without_move, is_stopped
 from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days
 from hactl.cli.volume.handles import announced_generation
 from hactl.cli.volume.plan import Plan, plan_option
@@ -107,11 +99,7 @@ def snapshot_schedule(volume: str, periods: tuple[str, ...], yes: bool, planning
     Plan(volume=before, steps=steps, stall=NO_STALL, backups=able).agree(planning=planning)
     agree_to(steps[1:], yes=yes)
     change = ChangeSettings(volume=volume, snapshot_schedule=wanted)
-    if is_stopped(before):
-        change_stopped(change, config)
-    else:
-        set_volume(able_server(before), change)
-    wait_for_volume(volume, lambda now: now.snapshot_schedule == wanted, READ_BACK_S)
+    change_without_move(before, change, config, lambda now: now.snapshot_schedule == wanted)
     click.echo(f"the snapshot schedule of volume {volume} is {wanted or 'none'}")
 
 

@@ -11,15 +11,7 @@ from fs.mount.thin.protection import DEFAULT_TAG, TAG
 from hactl.cli.changes import changing, end_with_plan, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option
-from hactl.cli.volume.change import (
-    NO_STALL,
-    READ_BACK_S,
-    able_server,
-    change_stopped,
-    is_stopped,
-    set_volume,
-    wait_for_volume,
-)
+from hactl.cli.volume.change import NO_STALL, change_without_move
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.show import look
 from hactl.protocol.changes import ChangeSettings
@@ -55,7 +47,8 @@ def snapshot_protect(volume: str, days: int | None, adaptive: bool, planning: bo
     before = look(volume)[1]
     if before.snapshot_schedule is None:
         fail(f"volume {volume} does not have the snapshot layer. Nothing was changed", Exit.REFUSED)
-    if (before.protect_days, before.adaptive_protection) == (days, adaptive):
+    wanted = days, adaptive
+    if (before.protect_days, before.adaptive_protection) == wanted:
         unchanged(f"volume {volume} already has this protection")
     if adaptive:
         refuse_mixed_releases(call(GetOtherReleases()), "adaptive protection")
@@ -64,11 +57,7 @@ def snapshot_protect(volume: str, days: int | None, adaptive: bool, planning: bo
     able = before.ready if before.is_served else None
     Plan(volume=before, steps=(step,), stall=NO_STALL, backups=able).agree(planning=planning)
     change = ChangeSettings(volume=volume, protect_days=days, adaptive_protection=adaptive or None)
-    if is_stopped(before):
-        change_stopped(change, config)
-    else:
-        set_volume(able_server(before), change)
-    wait_for_volume(volume, lambda now: (now.protect_days, now.adaptive_protection) == (days, adaptive), READ_BACK_S)
+    change_without_move(before, change, config, lambda now: (now.protect_days, now.adaptive_protection) == wanted)
     click.echo(step)
 
 

@@ -446,3 +446,24 @@ def test_growing_has_the_host_of_each_leg_rescan_its_disk(daemon, monkeypatch):
     done = run("volume", "grow", "v1", "--force")
     assert (done.exit_code, asked) == (0, [("n1", "a"), ("n2", "b")]), done.output
     assert "n2 did not rescan its disk" in done.output and "/device/rescan" in done.output
+
+
+@pytest.mark.parametrize("state", ["serving", "stopped"])
+@pytest.mark.parametrize(
+    ("words", "setting"),
+    [("protect v1 --days 3", {"protect_days": 3}), ("schedule v1 daily=2", {"snapshot_schedule": "daily=2"})],
+)
+def test_a_setting_of_snapshots_goes_to_the_primary_or_to_the_stopped_label(daemon, monkeypatch, state, words, setting):
+    volume, writers = {**VOLUME, "state": state, "snapshot_schedule": "hourly=24", "protect_days": 7}, []
+
+    def write(writer, change):
+        writers.append(writer)
+        answer(daemon, {**STATE, "volumes": [volume | change.settings()]})
+
+    answer(daemon, {**STATE, "volumes": [volume]})
+    monkeypatch.setattr("hactl.snapshots.commands.layer.listing", lambda *_: ())
+    monkeypatch.setattr(change_commands, "set_volume", write)
+    monkeypatch.setattr(change_commands, "change_stopped", lambda change, config: write("label", change))
+    done = run("volume", "snapshot", *words.split())
+    assert (done.exit_code, writers) == (0, ["label" if state == "stopped" else VOLUME["server"]]), done.output
+    assert setting.items() <= daemon["status"]["result"]["volumes"][0].items()
