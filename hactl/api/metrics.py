@@ -97,12 +97,11 @@ def _nodes(nodes: Sequence[MemberStatus]) -> Iterator[Metric]:
 def _timing(answer: NodeMetrics) -> Iterator[Metric]:
     quick = [([name], value) for name, value in answer.quick.items()]
     yield gauges("hactl_node_quick", "1 if the node is in quick mode, 0 if it is in patient mode", ["node"], quick)
-    if fallbacks := answer.fallbacks:
-        text = "Number of changes of this node from quick to patient mode since hactl-nodewatch started"
-        counts = [([reason], count) for reason, count in fallbacks.counts.items()]
-        yield counters("hactl_timing_fallbacks_total", text, ["reason"], counts)
-        text = "Time that this node spent in patient mode after those changes"
-        yield counters("hactl_timing_fallback_seconds_total", text, [], [([], fallbacks.total_ms / 1000)])
+    text = "Number of changes of this node from quick to patient mode since hactl-nodewatch started"
+    counts = [([reason], count) for reason, count in answer.fallbacks.counts.items()]
+    yield counters("hactl_timing_fallbacks_total", text, ["reason"], counts)
+    text = "Time that this node spent in patient mode after those changes"
+    yield counters("hactl_timing_fallback_seconds_total", text, [], [([], answer.fallbacks.total_ms / 1000)])
 
 
 def _volumes(volumes: Sequence[VolumeStatus], missing: list[str], me: str) -> Iterator[Metric]:

@@ -37,7 +37,7 @@ class NodeMetrics(Payload):
     """The counter of takeovers, and the histogram of their steps."""
     quick: Mapping[str, bool] = field(default_factory=dict)
     """For each node that is alive, whether it is in quick mode."""
-    fallbacks: FallbackView | None = None
+    fallbacks: FallbackView = field(default_factory=FallbackView)
 
 
 class GetMetrics(DaemonRequest[NodeMetrics]):

@@ -70,8 +70,7 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
 
 def mode_rows(timing: Timing, node: NodeMetrics) -> Iterator[TimingRow]:
     """A row for the mode that the nodes are in now."""
-    if (fallbacks := node.fallbacks) is None:
-        return
+    fallbacks = node.fallbacks
     patient = [name for name, quick in node.quick.items() if not quick]
     because = f"patient: {', '.join(patient)}" if patient else "all nodes are quick"
     because += f"; fallbacks of {node.status.me} to patient mode: {sum(fallbacks.counts.values())}"

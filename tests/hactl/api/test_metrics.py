@@ -51,14 +51,13 @@ def test_clients_are_counted_where_the_server_counts_them() -> None:
     assert "hactl_volume_clients_known{" not in text()
 
 
-def test_fallbacks_to_patient_mode_are_counted_unless_node_watch_is_too_old_to_report_them() -> None:
+def test_fallbacks_to_patient_mode_are_counted() -> None:
     fallbacks = FallbackView(counts={"stall": 2, "loss": 0}, total_ms=41_500, cause="did not run for 450 ms")
     reply = replace(answer(), quick={"n1": False}, fallbacks=fallbacks)
     lines = render(families(decode(NodeMetrics, encode(reply))), "demo").decode().splitlines()
     assert 'hactl_node_quick{cluster="demo",node="n1"} 0.0' in lines
     assert 'hactl_timing_fallbacks_total{cluster="demo",reason="stall"} 2.0' in lines
     assert 'hactl_timing_fallback_seconds_total{cluster="demo"} 41.5' in lines
-    assert "hactl_timing_fallback" not in text()
 
 
 def test_every_sample_says_of_which_cluster_it_is() -> None:

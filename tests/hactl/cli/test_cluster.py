@@ -55,15 +55,14 @@ def test_timing_is_printed_from_the_configuration_alone(tmp_path: Path) -> None:
 
 
 def test_timing_names_the_patient_nodes_and_the_fallbacks_of_this_one() -> None:
-    older, timing = node_metrics(typed_status(**SERVED)), Timing()
-    assert list(mode_rows(timing, older)) == []
+    metrics, timing = node_metrics(typed_status(**SERVED)), Timing()
     fallbacks = FallbackView(counts={"stall": 2, "loss": 1}, total_ms=61_000, cause="did not run for 450 ms")
-    (row,) = mode_rows(timing, replace(older, quick={"n1": False, "n2": True}, fallbacks=fallbacks))
+    (row,) = mode_rows(timing, replace(metrics, quick={"n1": False, "n2": True}, fallbacks=fallbacks))
     assert (row.best_ms, row.worst_ms) == (timing.quick_overdue_ms, timing.guard_ms)
     assert row.because == (
         "patient: n1; fallbacks of n1 to patient mode: 3, for 61 s in all (the last one: did not run for 450 ms)"
     )
-    (row,) = mode_rows(timing, replace(older, quick={"n1": True, "n2": True}, fallbacks=fallbacks))
+    (row,) = mode_rows(timing, replace(metrics, quick={"n1": True, "n2": True}, fallbacks=fallbacks))
     assert row.worst_ms == row.best_ms and row.because.startswith("all nodes are quick;")
 
 
