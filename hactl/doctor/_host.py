@@ -74,6 +74,8 @@ def collect() -> HostFacts:
         disks=_disks(read),
         gate_refusal=_filter.refused(),
         nsm_use_hostnames=_text(NSM_USE_HOSTNAMES) not in ("", "0"),
+        target_lacks=_lacks("python3-rtslib-fb", find_spec("rtslib_fb") is not None, _target.MODULES),
+        initiator_lacks=_lacks("open-iscsi", not missing_tool("iscsiadm"), _initiator.MODULES),
         parser_account=_parser_account(),
         watchdog_in_guest=guest is not None and guest.watchdog_fences,
         physical_timing_in_guest=guest is not None
@@ -110,16 +112,9 @@ def _missing_software() -> Iterator[str]:
         yield packages.UNITS
 
 
-def _with_local_disks(facts: HostFacts) -> HostFacts:
-    def lacks(package: str, installed: bool, modules: tuple[str, ...]) -> tuple[str, ...]:
-        missing = (f"the kernel module {name}" for name in modules if not _has_module(name))
-        return (*[package] * (not installed), *missing)
-
-    return replace(
-        facts,
-        target_lacks=lacks("python3-rtslib-fb", find_spec("rtslib_fb") is not None, _target.MODULES),
-        initiator_lacks=lacks("open-iscsi", not missing_tool("iscsiadm"), _initiator.MODULES),
-    )
+def _lacks(package: str, installed: bool, modules: tuple[str, ...]) -> tuple[str, ...]:
+    missing = (f"the kernel module {name}" for name in modules if not _has_module(name))
+    return (*[package] * (not installed), *missing)
 
 
 def _link_kind() -> str:
@@ -269,7 +264,7 @@ def _foreign(device: str) -> str:
 
 
 def main() -> None:
-    print(json.dumps(asdict(_with_local_disks(collect()))), flush=True)
+    print(json.dumps(asdict(collect())), flush=True)
     os._exit(0)  # a thread may wait for a disk for ever
 
 

@@ -63,3 +63,5 @@ def test_the_facts_name_missing_modules_and_settings(tmp_path, monkeypatch, valu
     facts = _host.collect()
     assert facts.missing_modules == ("sch_ingress", "cls_bpf", "tcp_diag", "quota_v2")
     assert facts.nsm_use_hostnames is (value == "1")
+    assert "the kernel module iscsi_target_mod" in facts.target_lacks
+    assert "the kernel module iscsi_tcp" in facts.initiator_lacks
