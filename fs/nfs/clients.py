@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from fs.model import GraceStatus
-from fs.nfs.tracking.entries import parse_info
+from fs.nfs.tracking.entries import ClientInfo, parse_info
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
 from fs.peers import NfsClient
@@ -36,18 +36,10 @@ class ClientState(StrEnum):
     """Its lease has ended. The kernel keeps its locks until somebody else wants them, for a day at most."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Client:
-    """One entry of `clients/`. `status` is the kernel's word."""
+@dataclass(frozen=True, kw_only=True)
+class Client(ClientInfo):
+    """One entry of `clients/`, with what the client holds."""
 
-    entry: str
-    name: bytes
-    address: str
-    status: str
-    version: str
-    silent_s: int | None
-    """None: this kernel does not tell."""
-    client_id: int = 0
     opens: int
     locks: int
     delegated: frozenset[int] = frozenset()
@@ -60,7 +52,7 @@ class Client:
     @property
     def renews_plainly(self) -> bool:
         """Whether it renews its NFS lease with a lone SEQUENCE, as Linux does with NFSv4.1 and later."""
-        return self.name.startswith(b"Linux NFSv4.") and self.version != "4.0"
+        return self.linux and not self.sessionless
 
     @property
     def title(self) -> str:
@@ -70,7 +62,7 @@ class Client:
 def parse_client(entry: str, info: str, states: str) -> Client:
     """From `clients/ENTRY/info` and `clients/ENTRY/states`. Raises ValueError if `info` has no name."""
     return Client(
-        **parse_info(entry, info)._asdict(),
+        **vars(parse_info(entry, info)),
         opens=len(re.findall(r"^- \S+: \{ type: open[,\s]", states, re.MULTILINE)),
         locks=len(re.findall(r"^- \S+: \{ type: lock[,\s]", states, re.MULTILINE)),
         delegated=frozenset(map(int, _DELEGATION.findall(states))),
@@ -87,7 +79,7 @@ def status(
     """`before`: what the previous server knew. One of the `evicted` that comes back was alive, and counts again."""
     back = {client.name for client in clients if client.confirmed}
     known = recorded.may_reclaim.keys() - (set(evicted) - back) if recorded else frozenset[bytes]()
-    with_session = {client.name for client in clients if client.confirmed and client.version != "4.0"}
+    with_session = {client.name for client in clients if client.confirmed and not client.sessionless}
     unfinished = (known & with_session) - recorded.done.keys() if recorded else ()
     return GraceStatus(
         active=active,

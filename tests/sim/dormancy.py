@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 import struct
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from fs.nfs.exports import channel
 from fs.nfs.tracking import recorded
@@ -129,7 +129,7 @@ class World:
 
     def clients(self) -> list[ClientInfo]:
         self.work()
-        return [self._info(host)._replace(status="confirmed", silent_s=0) for host in self.hosts if host.entry]
+        return [replace(self._info(host), status="confirmed", silent_s=0) for host in self.hosts if host.entry]
 
     def info(self, entry: str) -> ClientInfo | None:
         self.work()

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from enum import Enum
-from typing import NamedTuple
 from urllib.parse import urlsplit
 
 _LINUX = b"Linux NFSv4."
@@ -13,7 +13,8 @@ _PLAIN_OPEN = re.compile(r"open, access: .., deny: --[,\s]")
 _WRITE_OPEN = re.compile(r': \{ type: open, access: .w, deny: --, superblock: "\w+:\w+:([0-9]{1,19})"')
 
 
-class ClientInfo(NamedTuple):
+@dataclass(frozen=True)
+class ClientInfo:
     """`address` is the one from which the client first introduced itself. `status` is the kernel's word."""
 
     entry: str

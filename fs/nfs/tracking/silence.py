@@ -18,6 +18,7 @@ import math
 import struct
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
 from typing import NamedTuple, Protocol
 
 from fs.nfs.tracking.entries import ClientInfo, Holding
@@ -95,7 +96,7 @@ class SilentClients:
         if (silent_s := self._renewed[entry][1].silent_s(info.silent_s, self.now_s())) is None:
             del self._renewed[entry]
             return info
-        return info._replace(silent_s=silent_s)
+        return replace(info, silent_s=silent_s)
 
     def proven_silent(self, clients: Collection[ClientInfo], since_s: float) -> list[ClientInfo]:
         """Returns those of the silent `clients` for which no renewal can hide a request since that time."""

@@ -166,7 +166,7 @@ def test_an_idle_client_with_locks_stays_and_is_named_unless_it_has_a_clerk(name
         server.stamps[name] = server.time_s
     assert name in server.disk.may_reclaim
     idle = IdleClients.decode(server.keeper.idle_clients.encode())
-    counted = [clients.Client(**each._asdict(), opens=1, locks=holding is Holding.LOCKS) for each in server.clients()]
+    counted = [clients.Client(**vars(each), opens=1, locks=holding is Holding.LOCKS) for each in server.clients()]
     assert clients.delaying(idle, counted, (), server.time_s) == (text,)
     assert clients.delaying(idle, counted, {ADDRESSES[name]}, server.time_s) == ()
 

@@ -1,5 +1,7 @@
 """Clients of NFSv4.0 stay on the record exactly while they may have locks."""
 
+from dataclasses import replace
+
 import pytest
 
 from fs.nfs.tracking.entries import Holding
@@ -15,7 +17,7 @@ class OldServer(Server):
 
     def info(self, entry):
         found = super().info(entry)
-        return found if found.name == B else found._replace(version="4.0")
+        return found if found.name == B else replace(found, version="4.0")
 
     def renewing(self, seconds, *names):
         for _ in range(seconds):

@@ -107,7 +107,7 @@ def test_each_new_failure_to_read_the_connections_is_logged_once(channel_file, t
 
 
 def test_the_list_of_clients_shows_the_true_silence():
-    listed = clients.Client(**ClientInfo("1", A, "10.0.0.1", "confirmed", "4.2", 1)._asdict(), opens=1, locks=1)
+    listed = clients.Client("1", A, "10.0.0.1", "confirmed", "4.2", 1, opens=1, locks=1)
     idle = IdleClients.decode(IdleClients(renewed={A: Renewed(100.0, 141.0)}).encode())
     [row] = clients.rows(False, None, clients.with_true_silence(idle, [listed], 142.0), {})
     assert (row.silent_s, row.state) == (42, "idle")
