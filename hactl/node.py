@@ -45,7 +45,7 @@ from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import LeaseChanged, VolumeStep
+from hactl.volume.state_machine.events import LeaseChanged, VolumeStep
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms

@@ -26,8 +26,8 @@ from hactl.node import Node
 from hactl.problems import Problem
 from hactl.protocol.handling import handler
 from hactl.protocol.nodes import DirectiveIssued
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep.step import step
 
 

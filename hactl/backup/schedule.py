@@ -13,8 +13,8 @@ from hactl.backup.requests import BackupRun
 from hactl.backup.settings import BackupSettings
 from hactl.config.directives import Directive
 from hactl.errors import RequestRefused
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep.step import step
 
 START_EVERY_S = 10.0

@@ -7,8 +7,9 @@ import contextlib
 from fencing.mirror import members
 from hactl.cluster.placement.succession import BEAT_MS
 from hactl.node import Node
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import DOUBT_MS, VolumePhase
+from hactl.volume.state_machine.machine import DOUBT_MS
 from hactl.volume.state_machine.phases import Adopting, Checked
 from hactl.volume.storage.kinds import kind_of
 from nodewatch.ipc._client import NodeWatchUnreachable

@@ -18,9 +18,9 @@ from hactl.local_disks.requests import CheckClosedSessions, ClaimDisk, ClaimedDi
 from hactl.local_disks.service import LocalDisks
 from hactl.local_disks.watch import CHECK_DISKS_S, PATH_ACTIONS, LocalDiskWatch
 from hactl.protocol.handling import handler
+from hactl.protocol.phases import VolumePhase
 from hactl.storage_checks.relay import PreflightRelay
 from hactl.volume.health.expected import unreported
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.storage.erasure.rules import NeededDisks, needed_by_labels, with_local_disks
 from hactl.volume.storage.sets import LunSet
 from nodewatch.ipc.view import View

@@ -17,9 +17,9 @@ from fs.rules.syntax import rules_of, table_of
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol import changes
 from hactl.protocol.nodes import refuse_mixed_releases
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume
 from hactl.volume.settings import changed_label, lacks_project_quotas, with_settings
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.executor import repair_advice
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.mirror import change_rules

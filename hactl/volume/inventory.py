@@ -21,10 +21,12 @@ from fencing.mirror import members
 from hactl.background import in_pool
 from hactl.cluster.messages import ORDER_NONE, VolumeReport
 from hactl.config.local_disks import is_local
-from hactl.volume import state_machine
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import HOLDING, GateExpired, VolumePhase
+from hactl.volume.state_machine.events import GateExpired
+from hactl.volume.state_machine.machine import adopting
+from hactl.volume.state_machine.state import HOLDING
 from hactl.volume.storage import sets as lun_sets
 from hactl.volume.storage.disks import Disks
 from hactl.volume.storage.mirror.disk import MirroredDisk
@@ -227,7 +229,7 @@ class Inventory:
         _log.info("volume=%s found on %s (%s), epoch=%s", label.volume, luns.describe(), found, label.epoch)
         held = self.node.records.held(label.volume).get(label.volume)
         if held is not None and held.label.volume_uuid == label.volume_uuid:
-            volume.runtime.machine, runs = state_machine.adopting(
+            volume.runtime.machine, runs = adopting(
                 volume.runtime.machine,
                 held.order,
                 wait_until_ms=held.wait_until_ms,

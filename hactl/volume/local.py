@@ -29,13 +29,15 @@ from hactl.errors import RequestRefused
 from hactl.problems import Problem
 from hactl.protocol.codec import convert
 from hactl.protocol.metrics import VolumeCondition
-from hactl.volume import state_machine
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.health.space import space_of
 from hactl.volume.record import Records
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, VolumePhase, VolumeStep
+from hactl.volume.state_machine.events import VolumeStep
+from hactl.volume.state_machine.machine import GIVE_UP_MS
+from hactl.volume.state_machine.state import SERVED
 from hactl.volume.state_machine.verdict import REPAIRABLE
 from hactl.volume.steps.batch import CallBatch
 from hactl.volume.steps.gate import GateKeeper
@@ -46,7 +48,7 @@ from hactl.volume.storage.mirror.copy_turns import CopyTurns
 from hactl.volume.storage.redundancy import PathCount
 from hactl.volume.timeline import HostClock
 
-READY_S = state_machine.GIVE_UP_MS / 1000
+READY_S = GIVE_UP_MS / 1000
 """So long does the answer to "could this node take the volume?" count. A primary gives a silent disk up after the same
 time: when its volume goes to another node, one whose disk fell silent with the primary's is not taken for ready."""
 OVERDUE_S = 1.0

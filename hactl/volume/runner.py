@@ -15,21 +15,18 @@ from dataclasses import dataclass, field
 from hactl.background import Background
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
-from hactl.volume import state_machine
-from hactl.volume.state_machine import (
-    DOUBT_MS,
-    SPACE_RETRY_MS,
+from hactl.protocol.phases import VolumePhase
+from hactl.volume.state_machine.backoff import Backoff
+from hactl.volume.state_machine.events import (
     Assigned,
     RunStep,
     StepDone,
     StepFailed,
     TimePassed,
-    Volume,
     VolumeEvent,
-    VolumePhase,
     VolumeStep,
 )
-from hactl.volume.state_machine.backoff import Backoff
+from hactl.volume.state_machine.machine import DOUBT_MS, SPACE_RETRY_MS, Volume, check
 from hactl.volume.state_machine.phases import Leaving
 from hactl.volume.state_machine.verdict import REPORT_MS
 from hactl.volume.steps.executor import Executor
@@ -250,7 +247,7 @@ class VolumeRuntime:
 
     def _tell_observers(self, before: Volume, event: VolumeEvent) -> None:
         after = self.machine
-        broken = state_machine.check(after)
+        broken = check(after)
         if broken:
             self._observe(lambda: _log.critical("volume=%s INVARIANT BROKEN: %s", self.name, "; ".join(broken)))
         if before.holding and not after.holding and after.phase is VolumePhase.LEAVING:

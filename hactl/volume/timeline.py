@@ -12,7 +12,8 @@ from hactl.cluster.history.forecast import reclaimed
 from hactl.cluster.history.store import Takeover
 from hactl.cluster.messages import Assignment, ClientCounts
 from hactl.protocol.history import TimedStep
-from hactl.volume.state_machine import VolumePhase, VolumeStep
+from hactl.protocol.phases import VolumePhase
+from hactl.volume.state_machine.events import VolumeStep
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -24,7 +24,7 @@ from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import Volume
+from hactl.volume.state_machine.machine import Volume
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage._write_cache import always_flush
 from hactl.volume.storage.adopted import AdoptedDisk, AdoptedStorage, mapping_of

@@ -12,7 +12,8 @@ import pytest
 from fencing.acquisition.in_flight import SETTLE_S
 from hactl.cluster.messages import Assign, Report
 from hactl.cluster.updates import Updates
-from hactl.volume.state_machine import Volume, VolumePhase
+from hactl.protocol.phases import VolumePhase
+from hactl.volume.state_machine.machine import Volume
 
 from .cluster import Cluster, seams
 from .disk import Command

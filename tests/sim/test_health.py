@@ -12,7 +12,7 @@ from fs.errors import FsError
 from fs.health.faults import ServiceFault
 from hactl.cluster.history.events import events_of
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import DOUBT_MS
+from hactl.volume.state_machine.machine import DOUBT_MS
 from nodewatch.transport.streams import Inbox
 
 from . import kernel

@@ -8,8 +8,9 @@ import pytest
 from hactl.cluster.placement.succession import OBSERVED_MS
 from hactl.daemon.keepalive import Keepalive
 from hactl.protocol.nodes import SetMaintenance
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.placement import MoveVolume
-from hactl.volume.state_machine import SERVED, VolumePhase
+from hactl.volume.state_machine.state import SERVED
 from nodewatch.core.watch import NodeWatch
 
 from .faults import starve

@@ -14,8 +14,8 @@ import pytest
 
 from fencing.testing.fake import seed_label
 from hactl.cluster.messages import VolumeReport
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.inventory import Inventory
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.executor import Executor
 
 from .cluster import Cluster, seams

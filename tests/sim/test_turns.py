@@ -2,8 +2,8 @@
 
 import pytest
 
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.inventory import Inventory
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.steps.turns import Turns
 
 from .test_storage import run, running

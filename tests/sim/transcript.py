@@ -14,7 +14,8 @@ from unittest.mock import patch
 from fencing.model import Key
 from hactl.cluster import messages
 from hactl.cluster.messages import Assign
-from hactl.volume.state_machine import LeaseChanged, StepFailed, Volume, VolumeEvent
+from hactl.volume.state_machine.events import LeaseChanged, StepFailed, VolumeEvent
+from hactl.volume.state_machine.machine import Volume
 from nodewatch import events as ev
 from nodewatch.consensus.stable import Stable
 from nodewatch.core.watch import NodeWatch

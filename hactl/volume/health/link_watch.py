@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from fs.health.faults import ServiceFault
 from hactl.cluster.messages import ClientLinkReport
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.health import reach
 from hactl.volume.health.reach import ClientLink, Others
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import VolumePhase
 
 REPORTED_ROUNDS, REMEMBERED_ROUNDS = 2.5, 8
 """For how long the result of a round counts for other nodes, and for this one. The latter bridges a handover."""

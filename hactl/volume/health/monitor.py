@@ -9,9 +9,11 @@ from dataclasses import dataclass, field, replace
 
 from fs.health.faults import ServiceCheck, ServiceFault
 from hactl.background import Job, JobOwner, in_pool
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.health.link_watch import LinkWatch
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import SERVED, NetworkChanged, RepairWanted, VolumePhase
+from hactl.volume.state_machine.events import NetworkChanged, RepairWanted
+from hactl.volume.state_machine.state import SERVED
 from hactl.volume.state_machine.verdict import CHECK_EVERY_MS, REPORT_MS, Health, HealthVerdict
 from hactl.volume.steps.batch import CallBatch
 from nodewatch._host import NOTICE

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Protocol, TypeVar
 
 from fs._service import VolumeService
-from hactl.volume.state_machine import VolumeStep
+from hactl.volume.state_machine.events import VolumeStep
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.idle_wait import UPKEEP_S, IdleWait
 from hactl.volume.storage.fenced_disk import FencedDisk

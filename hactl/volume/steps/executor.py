@@ -22,7 +22,8 @@ from fs.nfs.load.statistics import NfsLoad
 from hactl.background import in_pool
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
-from hactl.volume.state_machine import DOUBT_MS, RunStep, StepDone, StepFailed, VolumeStep
+from hactl.volume.state_machine.events import RunStep, StepDone, StepFailed, VolumeStep
+from hactl.volume.state_machine.machine import DOUBT_MS
 from hactl.volume.steps.departure import Departure
 from hactl.volume.steps.full_pool import NO_SPACE, Refusals
 from hactl.volume.steps.gate import GateKeeper

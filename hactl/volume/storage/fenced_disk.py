@@ -33,7 +33,7 @@ from fs.mount.mirror.model import CopyProgress
 from hactl.cluster.messages import MirrorReport
 from hactl.errors import HaError
 from hactl.volume.record import Held, Records
-from hactl.volume.state_machine import Volume
+from hactl.volume.state_machine.machine import Volume
 from hactl.volume.storage.kinds import kind_of
 from hactl.volume.timeline import HostClock
 

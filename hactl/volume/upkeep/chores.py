@@ -10,8 +10,8 @@ from functools import partial
 from fs.errors import FsError
 from hactl.background import Job
 from hactl.errors import RequestRefused
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import Chore, LocalVolume
-from hactl.volume.state_machine import VolumePhase
 
 RETRY_S = 10.0
 

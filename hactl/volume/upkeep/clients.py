@@ -23,9 +23,10 @@ from fs.nfs.clients import ClientRow, ClientState
 from hactl.cluster import _fence_agent
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.handling import handler
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.volumes import EvictClient, GetClients
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import SERVED, VolumePhase
+from hactl.volume.state_machine.state import SERVED
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.options import Agent
 

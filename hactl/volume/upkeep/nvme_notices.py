@@ -15,7 +15,7 @@ from fencing.devices._nvme_host import FenceEvents, read_notifications
 from fencing.errors import FencingError
 from hactl.background import in_pool
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import NoticeReceived
+from hactl.volume.state_machine.events import NoticeReceived
 
 _log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from fencing.devices._scsi_paths import bring_back, retired
 from fs.kernel.threads._pool import CallQueue
 from hactl.background import in_pool
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import PatienceChanged
+from hactl.volume.state_machine.events import PatienceChanged
 from hactl.volume.storage.io_timeouts import patience_ms, queueing_s
 from hactl.volume.storage.redundancy import PathCounter
 

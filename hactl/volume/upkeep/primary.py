@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep.chores import start_chores
 
 _log = logging.getLogger(__name__)

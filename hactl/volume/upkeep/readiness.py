@@ -13,8 +13,8 @@ from fencing.mirror import members
 from fs.mount._file_system import DeviceWatch, connection_states
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.errors import HaError
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
-from hactl.volume.state_machine import VolumePhase
 
 CHECK_EVERY_S, IDLE_CHECK_EVERY_S = 2.0, 30.0
 _LASTS_S = (READY_S - CHECK_EVERY_S) / 2

@@ -17,8 +17,9 @@ from itertools import count
 
 from fencing.mirror import members
 from hactl.background import Job
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume, NodeContext
-from hactl.volume.state_machine import CheckMoved, VolumePhase
+from hactl.volume.state_machine.events import CheckMoved
 from hactl.volume.state_machine.verdict import CHECK_EVERY_MS
 from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S, Activity

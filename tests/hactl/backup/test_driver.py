@@ -13,7 +13,7 @@ from hactl.backup.progress import UNFINISHED, BackupMarkers, RunRecord
 from hactl.backup.requests import BackupRun
 from hactl.backup.settings import DAY_S, BackupSettings
 from hactl.config.directives import Directive
-from hactl.volume.state_machine import VolumePhase
+from hactl.protocol.phases import VolumePhase
 
 MIDNIGHT_S = 20_000 * DAY_S
 

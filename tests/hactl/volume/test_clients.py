@@ -13,8 +13,8 @@ from fs.nfs.clients import ClientRow
 from hactl.background import Background
 from hactl.cluster import _fence_agent
 from hactl.errors import RequestRefused
+from hactl.protocol.phases import VolumePhase
 from hactl.protocol.volumes import EvictClient
-from hactl.volume.state_machine import VolumePhase
 from hactl.volume.upkeep import clients
 from hactl.volume.upkeep.clients import Clients
 from nodewatch.config.options import Agent

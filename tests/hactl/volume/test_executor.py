@@ -11,7 +11,7 @@ import pytest
 
 from fs.errors import Busy
 from fs.health.faults import ServiceCheck, ServiceFault
-from hactl.volume.state_machine import RunStep, StepDone, VolumeStep
+from hactl.volume.state_machine.events import RunStep, StepDone, VolumeStep
 from hactl.volume.steps.executor import Executor
 from hactl.volume.timeline import HostClock, Timeline
 from nodewatch.ipc._client import NodeWatchUnreachable

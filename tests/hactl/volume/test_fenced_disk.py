@@ -12,7 +12,7 @@ from fencing.errors import NOT_READY, LabelError, NotDelivered, SharedNexus
 from fencing.model import Identity, Key, show_key
 from fencing.testing.fake import FakeLogicalUnit, fake_lun, seed_label
 from hactl.volume.record import Records
-from hactl.volume.state_machine import Volume
+from hactl.volume.state_machine.machine import Volume
 from hactl.volume.storage import fenced_disk
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.timeline import HostClock

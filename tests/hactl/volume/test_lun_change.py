@@ -30,7 +30,7 @@ from hactl.errors import HaError, RequestRefused
 from hactl.protocol.changes import ChangeLuns
 from hactl.volume.changes import interface, lun_set
 from hactl.volume.record import Records
-from hactl.volume.state_machine import Volume
+from hactl.volume.state_machine.machine import Volume
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost
 from hactl.volume.storage.interface import VolumeStorage
 from hactl.volume.storage.sets import LunSet, gather

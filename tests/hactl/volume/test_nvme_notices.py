@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from fencing.errors import NotDelivered
-from hactl.volume import state_machine
+from hactl.volume.state_machine.events import NoticeReceived
 from hactl.volume.upkeep import nvme_notices
 from hactl.volume.upkeep.nvme_notices import NvmeNotices
 
@@ -63,7 +63,7 @@ async def after(events: Events) -> Runtime:
 def test_a_notice_verifies_every_handle_and_is_read_off_the_controller(notices, caplog) -> None:
     notices["nvme0"] = ["nsid=7 registration preempted"]
     runtime = asyncio.run(after(Events(nvme0="reservation notice")))
-    assert runtime.fed == [state_machine.NoticeReceived(now_ms=7500)]
+    assert runtime.fed == [NoticeReceived(now_ms=7500)]
     assert "nvme0: reservation notice" in caplog.messages[0] and "nsid=7 registration preempted" in caplog.messages[1]
     assert notices == {}
 
@@ -71,7 +71,7 @@ def test_a_notice_verifies_every_handle_and_is_read_off_the_controller(notices, 
 def test_notices_that_cannot_be_read_are_logged_and_change_nothing(notices, caplog) -> None:
     notices["nvme1"] = [NotDelivered("no such device", device="/dev/nvme1", operation="read")]
     runtime = asyncio.run(after(Events(nvme1="connected")))
-    assert runtime.fed == [state_machine.NoticeReceived(now_ms=7500)] and "cannot be read" in caplog.messages[1]
+    assert runtime.fed == [NoticeReceived(now_ms=7500)] and "cannot be read" in caplog.messages[1]
 
 
 def test_without_an_event_nothing_is_done(notices, caplog) -> None:

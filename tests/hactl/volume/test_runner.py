@@ -19,8 +19,10 @@ from fs.model import GraceStatus
 from hactl.background import Background
 from hactl.cluster.history.store import History, Takeover
 from hactl.cluster.messages import Assignment, OrderNumber
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import LeaseChanged, RunStep, StepDone, StepFailed, Volume, VolumePhase, VolumeStep
+from hactl.volume.state_machine.events import LeaseChanged, RunStep, StepDone, StepFailed, VolumeStep
+from hactl.volume.state_machine.machine import Volume
 from hactl.volume.steps import departure, executor
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import FencedDisk, HandleLost

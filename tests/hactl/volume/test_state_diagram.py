@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from hactl.cluster.messages import OrderNumber
-from hactl.volume.state_machine import (
-    GIVE_UP_MS,
+from hactl.protocol.phases import VolumePhase
+from hactl.volume.state_machine.events import (
     Assigned,
     CheckMoved,
     GateExpired,
@@ -29,12 +29,9 @@ from hactl.volume.state_machine import (
     StepDone,
     StepFailed,
     TimePassed,
-    Volume,
     VolumeEvent,
-    VolumePhase,
-    adopting,
 )
-from hactl.volume.state_machine.machine import VERIFY_EVERY_MS
+from hactl.volume.state_machine.machine import GIVE_UP_MS, VERIFY_EVERY_MS, Volume, adopting
 from nodewatch.config.timing import REGRACE_MS
 
 PAGE = Path(__file__).parents[3] / "ARCHITECTURE.md"

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from hactl.cluster.messages import OrderNumber
-from hactl.volume import state_machine
-from hactl.volume.state_machine import (
+from hactl.protocol.phases import VolumePhase as Phase
+from hactl.volume.state_machine.events import (
     Assigned,
     CheckMoved,
     GateExpired,
@@ -23,12 +23,10 @@ from hactl.volume.state_machine import (
     StepDone,
     StepFailed,
     TimePassed,
-    Volume,
     VolumeEvent,
-    check,
 )
-from hactl.volume.state_machine import VolumePhase as Phase
-from hactl.volume.state_machine import VolumeStep as Step
+from hactl.volume.state_machine.events import VolumeStep as Step
+from hactl.volume.state_machine.machine import DOUBT_MS, GIVE_UP_MS, LISTEN_MS, OPEN_TRIES, Volume, adopting, check
 from hactl.volume.state_machine.phases import Checked, InGrace
 from hactl.volume.storage.io_timeouts import disk_slack_ms
 from nodewatch.config.timing import Timing
@@ -118,7 +116,7 @@ def test_a_lost_mount_is_repaired_by_leaving_the_volume_and_taking_it_again():
 
 
 def test_a_repair_does_not_shorten_the_wait_for_the_old_lease() -> None:
-    volume, _ = state_machine.adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=5000, now_ms=0)
+    volume, _ = adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=5000, now_ms=0)
     volume, _ = feed(volume, RepairWanted(served_ms=0))
     volume, asked = run_all(volume)
     assert Step.RESET in asked and Step.OPEN not in asked
@@ -158,7 +156,7 @@ def test_a_lost_lease_suspends_and_resumes_only_through_the_disk() -> None:
 
 def test_an_adopted_take_waits_on_whatever_a_new_leader_assigns() -> None:
     """Found by the simulation: leader and taker were one host, which after a restart reported that it served."""
-    volume, _ = state_machine.adopting(Volume(name="v1"), order(1), wait_until_ms=5000, now_ms=0)
+    volume, _ = adopting(Volume(name="v1"), order(1), wait_until_ms=5000, now_ms=0)
     volume, _ = feed(
         volume, LeaseChanged(held=True), TimePassed(now_ms=4000), mine(2, wait_until_ms=4000), mine(2, 4100)
     )
@@ -221,7 +219,7 @@ def test_an_expired_gate_restarts_nfsd(start):
         "serving": serving(),
         "reclaiming": serving().enter(InGrace()),
         "paused": feed(paused(), TimePassed(now_ms=10_000))[0],
-        "adopting": state_machine.adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=0, now_ms=0)[0],
+        "adopting": adopting(Volume(name="v1", lease=True), order(1), wait_until_ms=0, now_ms=0)[0],
     }[start]
     volume, _ = feed(volume, GateExpired())
     assert not volume.takes_requests
@@ -232,7 +230,7 @@ def test_an_expired_gate_restarts_nfsd(start):
 def test_a_node_whose_gate_expires_after_every_restart_gives_the_volume_up():
     volume, _ = feed(Volume(name="v1"), LeaseChanged(held=True), mine())
     volume, asked = run_all(volume, fail={Step.OPEN: EXPIRED})
-    assert (volume.phase, volume.failed, asked.count(Step.OPEN)) == (Phase.STANDBY, order(1), state_machine.OPEN_TRIES)
+    assert (volume.phase, volume.failed, asked.count(Step.OPEN)) == (Phase.STANDBY, order(1), OPEN_TRIES)
 
 
 def test_failed_writes_are_looked_for_once_after_a_doubt_and_before_the_gate_opens():
@@ -340,7 +338,7 @@ def test_silence_alone_does_not_fence_a_primary_whose_address_may_still_be_there
     volume, _ = feed(waiting, LeaseChanged(held=True), TimePassed(now_ms=1000), mine(wait_until_ms=5000))
     volume, runs = feed(volume, StepDone(step=Step.LISTEN))
     assert (volume.phase, runs, volume.holding) == (Phase.LISTENING, [], False)
-    assert volume.due_ms == early_ms - state_machine.LISTEN_MS
+    assert volume.due_ms == early_ms - LISTEN_MS
     volume, runs = feed(volume, TimePassed(now_ms=volume.due_ms))
     assert runs == [RunStep(step=Step.LISTEN)]
     volume, runs = feed(volume, TimePassed(now_ms=early_ms), StepDone(step=Step.LISTEN))
@@ -358,7 +356,7 @@ def test_a_disk_that_does_not_answer_shuts_the_address_until_it_does(silent: boo
     volume, _ = feed(serving(), TimePassed(now_ms=9000))
     assert volume.running is Step.VERIFY
     if silent:
-        volume, runs = feed(volume, TimePassed(now_ms=9000 + state_machine.DOUBT_MS))
+        volume, runs = feed(volume, TimePassed(now_ms=9000 + DOUBT_MS))
         assert volume.running is Step.VERIFY
     else:
         volume, runs = feed(volume, StepFailed(step=Step.VERIFY, text="timeout"))
@@ -392,7 +390,7 @@ def test_a_doubt_that_lasts_is_reported_as_a_failure() -> None:
     volume, _ = feed(serving(), TimePassed(now_ms=9000), StepFailed(step=Step.VERIFY, text="timeout"))
     assert volume.failed != volume.order
     volume, _ = feed(volume, TimePassed(now_ms=volume.due_ms))
-    volume, _ = feed(volume, TimePassed(now_ms=9000 + state_machine.GIVE_UP_MS))
+    volume, _ = feed(volume, TimePassed(now_ms=9000 + GIVE_UP_MS))
     assert (volume.phase, volume.failed) == (Phase.SUSPENDED, volume.order)
 
 
@@ -407,7 +405,7 @@ def test_a_volume_that_was_left_in_doubt_and_is_taken_again_can_be_doubted_again
         volume, _ = feed(volume, StepDone(step=volume.running))
     volume, runs = feed(volume, TimePassed(now_ms=61_000))
     assert runs == [RunStep(step=Step.WATCH_GRACE)]
-    volume, runs = feed(volume, TimePassed(now_ms=61_000 + state_machine.DOUBT_MS))
+    volume, runs = feed(volume, TimePassed(now_ms=61_000 + DOUBT_MS))
     assert runs == [CLOSE] and volume.failed != volume.order
 
 
@@ -482,7 +480,7 @@ def open_fails(volume: Volume) -> Volume:
 
 def test_an_address_that_will_not_open_is_tried_again_and_then_given_up() -> None:
     volume, _ = feed(Volume(name="v1"), LeaseChanged(held=True), mine())
-    for _ in range(state_machine.OPEN_TRIES - 1):
+    for _ in range(OPEN_TRIES - 1):
         volume = open_fails(volume)
         assert volume.phase is Phase.SUSPENDED
         volume, runs = feed(volume, TimePassed(now_ms=volume.due_ms))
@@ -495,7 +493,7 @@ def test_an_address_that_will_not_open_is_tried_again_and_then_given_up() -> Non
 
 def test_an_address_that_stays_shut_without_a_lease_is_never_given_up() -> None:
     volume, _ = feed(Volume(name="v1"), LeaseChanged(held=True), mine())
-    for _ in range(state_machine.OPEN_TRIES + 2):
+    for _ in range(OPEN_TRIES + 2):
         while volume.running is not Step.OPEN:
             assert volume.running is not None
             volume, _ = feed(volume, StepDone(step=volume.running))
@@ -580,7 +578,7 @@ def test_a_new_leaders_word_for_the_holder_interrupts_nothing() -> None:
 
 
 def test_a_restarted_daemon_verifies_the_recorded_handle_before_anything_else() -> None:
-    volume, runs = state_machine.adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=0)
+    volume, runs = adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=0)
     assert runs == (RunStep(step=Step.VERIFY),)
     volume, _ = feed(volume, LeaseChanged(held=True))
     volume, asked = run_all(volume)
@@ -590,7 +588,7 @@ def test_a_restarted_daemon_verifies_the_recorded_handle_before_anything_else() 
 
 def test_a_daemon_killed_in_the_midst_of_a_takeover_goes_on_waiting_for_the_old_lease() -> None:
     """Simulation, seed 362 of 2026-11-21: the new daemon opened the address at once, and two nodes had it."""
-    volume, _ = state_machine.adopting(Volume(name="v1"), order(3), wait_until_ms=3000, now_ms=0)
+    volume, _ = adopting(Volume(name="v1"), order(3), wait_until_ms=3000, now_ms=0)
     volume, _ = feed(volume, TimePassed(now_ms=1000), LeaseChanged(held=True))
     volume, asked = run_all(volume)
     assert (volume.phase, Step.OPEN in asked) == (Phase.WAITING, False)
@@ -603,12 +601,12 @@ def test_a_daemon_killed_in_the_midst_of_a_takeover_goes_on_waiting_for_the_old_
 
 def test_a_restarted_daemon_whose_disk_is_silent_shuts_the_address_and_says_so() -> None:
     """The old one's address is still open, and nothing would ever end the wait for the first check."""
-    volume, _ = state_machine.adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=9000)
-    volume, runs = feed(volume, LeaseChanged(held=True), TimePassed(now_ms=9000 + state_machine.DOUBT_MS - 1))
+    volume, _ = adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=9000)
+    volume, runs = feed(volume, LeaseChanged(held=True), TimePassed(now_ms=9000 + DOUBT_MS - 1))
     assert runs == []
-    volume, runs = feed(volume, TimePassed(now_ms=9000 + state_machine.DOUBT_MS))
+    volume, runs = feed(volume, TimePassed(now_ms=9000 + DOUBT_MS))
     assert (volume.phase, volume.holding, runs) == (Phase.ADOPTING, True, [CLOSE])
-    given_up, _ = feed(volume, TimePassed(now_ms=9000 + state_machine.GIVE_UP_MS))
+    given_up, _ = feed(volume, TimePassed(now_ms=9000 + GIVE_UP_MS))
     assert given_up.failed == volume.order != volume.failed
     volume, runs = feed(volume, StepDone(step=Step.VERIFY))
     assert runs == [RunStep(step=Step.MOUNT)]
@@ -617,7 +615,7 @@ def test_a_restarted_daemon_whose_disk_is_silent_shuts_the_address_and_says_so()
 
 
 def test_a_restarted_daemon_whose_handle_is_lost_takes_everything_down() -> None:
-    volume, _ = state_machine.adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=0)
+    volume, _ = adopting(Volume(name="v1"), order(3), wait_until_ms=0, now_ms=0)
     volume, _ = feed(volume, StepFailed(step=Step.VERIFY, text="preempted", lost=True))
     volume, asked = run_all(volume)
     assert asked[0] is Step.SHUT

@@ -15,10 +15,12 @@ from fs.health.faults import ServiceCheck
 from fs.mount.mirror import _watch
 from fs.mount.mirror._watch import DeviceWatch
 from hactl.background import Background, JobOwner
+from hactl.protocol.phases import VolumePhase
 from hactl.volume.health.monitor import HealthMonitor
 from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.runner import VolumeRuntime
-from hactl.volume.state_machine import LeaseChanged, Volume, VolumePhase
+from hactl.volume.state_machine.events import LeaseChanged
+from hactl.volume.state_machine.machine import Volume
 from hactl.volume.state_machine.phases import Serving
 from hactl.volume.state_machine.state import Exposure, Tenure
 from hactl.volume.steps.executor import Executor
