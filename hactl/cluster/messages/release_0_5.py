@@ -108,6 +108,8 @@ def _request_for_0_5(request: Json) -> tuple[str, Json]:
             body["words"] = shlex.split(body["words"])
         case "set-volume":
             body |= body.pop("change")
+        case "trial" if body["act"] == "host-facts":  # It would leave out the facts about local disks.
+            body["args"] = {"local-disks": "yes"}
     return kind, body | {"ident": request["ident"]}
 
 
