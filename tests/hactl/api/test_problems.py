@@ -30,8 +30,9 @@ NOT_PROBLEMS = {
 NUMBERS = {"n1": 1, "n2": 2, "n3": 3}
 
 
-@pytest.mark.parametrize("kind", CATALOGUE.values(), ids=CATALOGUE)
-def test_every_kind_has_a_next_step_and_a_runbook(kind):
+@pytest.mark.parametrize("code", sorted(CATALOGUE))
+def test_every_kind_has_a_next_step_and_a_runbook(code):
+    kind = CATALOGUE[code]
     step = kind.step.format(volume="v1", node="n1")
     assert len(re.sub(r"(if this lasts,|run|see|and|on n1|`hactl doctor`)", "", step).split()) >= 2
     page, _, anchor = kind.runbook.partition("#")
