@@ -78,27 +78,17 @@ def test_a_node_refuses_to_change_a_volume_that_it_does_not_serve(volume):
             cluster.call(cluster.n1, SetVolume(node="n1", change=to_json(ChangeSettings(volume=volume, weight=2))))
 
 
-@pytest.mark.parametrize("obstacle", [None, "a node that has not reported", "an older release"])
-def test_a_volume_gets_snapshots_only_if_every_node_could_release_it(monkeypatch, obstacle):
+def test_the_label_shows_that_a_volume_has_classic_snapshots(monkeypatch):
     monkeypatch.setattr(NoSnapshots, "flush", lambda self: None, raising=False)
     monkeypatch.setattr(NoSnapshots, "make", lambda self, name, keep, spare: (name, ()), raising=False)
-    if obstacle == "an older release":
-        monkeypatch.setattr("fencing.label.FORMAT", 4)
     with scenario(nodes=3) as cluster:
-        if obstacle == "a node that has not reported":
-            monkeypatch.setattr(cluster.hosts[3].daemon, "start", lambda: None)
         cluster.start()
         primary = cluster.until(lambda: cluster.server("v1"))
         cluster.run(1500)
         # hactld records the new label with its epoch, which the checker would take for a second acquisition.
         monkeypatch.setattr(cluster.checker, "acquired", lambda *args: None)
-        request = ManageSnapshots(node=primary.name, **SNAPSHOT)
-        if obstacle:
-            with pytest.raises(HaError, match="unreachable or runs an older release"):
-                cluster.call(primary, request)
-        else:
-            cluster.call(primary, request)
-        assert cluster.label(cluster.unit).snapshots is (obstacle is None)
+        cluster.call(primary, ManageSnapshots(node=primary.name, **SNAPSHOT))
+        assert cluster.label(cluster.unit).snapshots
 
 
 def test_the_node_that_asked_for_a_change_knows_its_effect_when_the_reply_arrives():

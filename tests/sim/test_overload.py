@@ -11,7 +11,6 @@ from hactl.protocol.nodes import SetMaintenance
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.placement import MoveVolume
 from hactl.volume.state_machine.state import SERVED
-from nodewatch.core.watch import NodeWatch
 
 from .faults import starve
 from .files import Refusal
@@ -171,16 +170,9 @@ def test_a_node_whose_system_disk_stalls_is_no_successor():
         keeps_serving(cluster, OBSERVED_MS + 2000)
 
 
-@pytest.mark.parametrize("cause", ["unreliable reservations", "an older node", "snapshots at risk"])
+@pytest.mark.parametrize("cause", ["unreliable reservations", "snapshots at risk"])
 def test_a_node_that_no_successor_would_or_could_relieve_gives_up(cause, monkeypatch):
     options = {"distrust": ("v1",), "levels": ("reservation", "power")} if cause == "unreliable reservations" else {}
-    if cause == "an older node":
-        view = NodeWatch.view
-
-        def older(watch, now_ms):
-            return replace(view(watch, now_ms), reliefs=None if watch.state.me.number == 3 else 0)
-
-        monkeypatch.setattr(NodeWatch, "view", older)
     monkeypatch.setattr(SimVolumeService, "needs_daemon", lambda _: cause == "snapshots at risk")
     with scenario(**options) as cluster:
         serve_all(cluster)

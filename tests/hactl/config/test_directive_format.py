@@ -36,7 +36,7 @@ DETAILS += ["{}", "[]", "{"]
 SORT = """
 import json, sys
 from hactl.config.directives import Directive
-from fs.shared.decode import structure
+from nodewatch.decode import structure
 directives = structure(list[Directive], json.load(open(sys.argv[1])))
 print(sorted(range(len(directives)), key=directives.__getitem__))
 """
