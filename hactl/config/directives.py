@@ -99,6 +99,8 @@ class Directive:
 
 
 NO_DIRECTIVE = Directive()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectiveValue(FromAnyRelease):
     """The base of the value classes. Each of their fields has a default, and the defaults order nothing."""

@@ -88,10 +88,7 @@ def test_a_primary_that_receives_no_heartbeats_is_not_called_healthy(monkeypatch
 
 
 def test_without_a_leader_each_started_volume_is_named():
-    assert (
-        wrong(typed_status(leader=None, **SERVED))[-1]
-        == "volume v1: it cannot fail over until a leader is elected"
-    )
+    assert wrong(typed_status(leader=None, **SERVED))[-1] == "volume v1: it cannot fail over until a leader is elected"
 
 
 def test_a_started_volume_that_no_node_reports_is_down():

@@ -1,5 +1,3 @@
 """`hactl volume cancel-change` believes only a server that says what it cancelled."""
 
 from __future__ import annotations
-
-

@@ -137,9 +137,7 @@ def test_only_a_volume_without_a_setting_gets_the_default_once_all_nodes_read_it
 
 def test_the_order_for_adaptive_protection_has_no_number_that_another_node_would_reject():
     sent = to_json(ChangeSettings(volume="v1", adaptive_protection=True))
-    assert structure(VolumeChange, json.loads(sent)).request().settings() == {
-        "protect_days": ADAPTIVE
-    }
+    assert structure(VolumeChange, json.loads(sent)).request().settings() == {"protect_days": ADAPTIVE}
 
 
 def test_adaptive_protection_is_refused_until_all_nodes_have_this_release():
