@@ -22,6 +22,8 @@ Rules
   E7  A non-voter only follows. Nothing that it says counts but its term, or it could never follow again.
   E8  A node that only votes does not ask while it can reach an able node. If it won, it would resign before
       announcing it (E4), and its voters would wait by E5.
+  E9  A node that has a majority only through an able node's claim of the witness neither leads nor asks. The witness
+      votes and acknowledges only through its claimant (W3 and W5 of `witness/rules.py`).
 
 `Election.step` is pure: it takes what is observed and returns what follows, as often as one likes.
 """
@@ -61,6 +63,8 @@ class Observed:
     can_store: bool = True
     witness_after: int | None = None
     """The witness votes for this node, in terms beyond this one (W5 of `witness/rules.py`)."""
+    defers: bool = False
+    """E9."""
 
 
 def _able_node_hears_me(seen: Observed) -> bool:
@@ -158,7 +162,7 @@ class Election:
 
     def _lead(self, seen: Observed) -> Election:
         rivals = frozenset(number for number, claim in seen.claims.items() if self._leads(claim))
-        if not seen.quorum or rivals:
+        if not seen.quorum or seen.defers or rivals:
             return replace(self._follow(seen, leader=0), rivals=rivals)
         if not seen.able and _able_node_hears_me(seen):
             return self._follow(seen, leader=0)
@@ -175,7 +179,7 @@ class Election:
             if claim.role == Role.PRE_CANDIDATE and claim.term == self.term and claim.hears_me
         ]
         if self.role == Role.PRE_CANDIDATE:
-            if not seen.can_store:
+            if not seen.can_store or seen.defers:
                 return self._follow(seen)
             asking.append(self.me)
         best = 0 if self._vote_pends(seen) else min(asking, key=lambda number: self._rank(number, seen), default=0)
@@ -235,8 +239,8 @@ class Election:
         )
 
     def _may_stand(self, seen: Observed) -> bool:
-        """E6 and E8."""
-        if not seen.can_store or (self.votes_only and _able_node_hears_me(seen)):
+        """E6, E8 and E9."""
+        if not seen.can_store or seen.defers or (self.votes_only and _able_node_hears_me(seen)):
             return False
         return self.stood <= seen.durable_term or seen.now_ms - self.unwritten_ms < self.retry_ms
 

@@ -9,7 +9,7 @@ from nodewatch.config.cluster import NodeConfig
 from nodewatch.core import revocation, serving
 from nodewatch.core.peer import Peer
 from nodewatch.core.state import FAR_MS, State
-from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, HeartbeatFlag
+from nodewatch.wire.heartbeat import DaemonStatus, EntryFlag, HeartbeatFlag, Role
 from nodewatch.witness.rules import WITNESS, Phase, RaceCall, Situation
 
 # --- what happened ----------------------------------------------------------------------------------------------------
@@ -147,7 +147,7 @@ def _situation(state: State, heard: list[Peer]) -> Situation:
     overdue = {peer.number for peer in state.peers.values() if not peer.alive}
     entries = [entry for peer in heard if peer.status is not None for entry in peer.status.entries]
     forbidden = serving.must_not_serve(state)
-    my_rank = _rank(state.me, state.daemon.status, forbidden)
+    my_rank = _rank(state.me, state.daemon.status, forbidden, claims=False, leads=state.leads)
     return Situation(
         now_ms=state.now_ms,
         heard=len(heard) + 1,
@@ -172,14 +172,16 @@ def _hindrance(state: State, daemon: DaemonStatus, forbidden: bool) -> str:
     return f"a revocation of {', '.join(unknown)} is still unresolved" if unknown else ""
 
 
-def _rank(node: NodeConfig, daemon: int, revoked: bool) -> tuple[bool, int]:
-    return (daemon != DaemonStatus.OK or revoked or node.votes_only, node.number)
+def _rank(node: NodeConfig, daemon: int, revoked: bool, *, claims: bool, leads: bool) -> tuple[int, ...]:
+    """The lowest races. The leader is preferred: any other claimant must be elected before W acknowledges (W3)."""
+    return (daemon != DaemonStatus.OK or revoked or node.votes_only, not claims, not leads, node.number)
 
 
-def _rank_of(peer: Peer) -> tuple[bool, int]:
-    if peer.status is None:
-        return (True, peer.number)
-    return _rank(peer.config, peer.status.daemon, bool(peer.status.revocation_mark))
+def _rank_of(peer: Peer) -> tuple[int, ...]:
+    if (status := peer.status) is None:
+        return (True, True, True, peer.number)
+    leads = status.role == Role.LEADER
+    return _rank(peer.config, status.daemon, bool(status.revocation_mark), claims=used_by([peer]), leads=leads)
 
 
 def _in_order(state: State, heard: list[Peer]) -> bool:
@@ -201,6 +203,13 @@ def votes(state: State, heard: Collection[Peer]) -> int:
     """One, if the witness stands with this side."""
     arbitration = state.consensus.arbitration
     return int(arbitration.configured and (arbitration.backs(state.now_ms) or used_by(heard)))
+
+
+def defers(state: State, heard: Collection[Peer]) -> bool:
+    """E9: this side has a majority only through the claim of another node, which is able to lead."""
+    if state.consensus.arbitration.uses or len(heard) + state.me.voter >= state.needed:
+        return False
+    return used_by([peer for peer in heard if peer.claim is not None and peer.claim.able])
 
 
 def acknowledges(state: State, peer: Peer) -> bool:

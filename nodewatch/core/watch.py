@@ -394,6 +394,7 @@ def _observe(state: State) -> Observed:
     heard, consensus = state.heard_peers(), state.consensus
     able = state.daemon.status in (DaemonStatus.OK, DaemonStatus.GONE)
     votes = len(heard) + state.me.voter + vote.votes(state, heard)
+    defers = vote.defers(state, heard)
     non_voters = (peer for peer in state.watched if not peer.config.voter)
     heard += [
         peer for peer in non_voters if peer.claim and peer.claim.term > consensus.election.term and peer.takes_part
@@ -407,6 +408,7 @@ def _observe(state: State) -> Observed:
         },
         quorum=state.liveness.quorate and state.has_state and votes >= state.needed,
         witness_after=consensus.arbitration.after_term if consensus.arbitration.uses else None,
+        defers=defers,
         able=able and not (state.revocation.own_mark or state.serving.stopping or state.membership.leaving),
         can_store=not consensus.storing.failing,
         durable_term=consensus.durable.term,

@@ -6,6 +6,7 @@ NODEWATCH_SEEDS=N runs N seeds instead of the default; a failing seed replays ex
 from __future__ import annotations
 
 import os
+from itertools import combinations
 from typing import Any
 
 import pytest
@@ -353,6 +354,49 @@ def test_of_four_nodes_one_half_goes_on() -> None:
     sim.network.cuts.clear()
     sim.run_until(sim.now + 5000)
     assert sim.settled() is None, sim.settled()
+
+
+def four_nodes_led_by_the_second() -> Simulation:
+    sim = scene(NodeWatch, nodes=4, owner=2)
+    while not sim.nodes[2].watch.state.leads:
+        assert sim.now < 60_000
+        [leader] = [node for node in sim.nodes.values() if node.watch.state.leads]
+        leader.power_off()
+        sim.run_until(sim.now + 3000)
+        leader.daemon_up = True
+        leader.start()
+        sim.run_until(sim.now + 5000)
+    assert sim.settled() is None, sim.settled()
+    return sim
+
+
+def only_these_survive(sim: Simulation, survivors: tuple[int, ...]) -> None:
+    for number in set(sim.nodes) - set(survivors):
+        sim.nodes[number].power_off()
+
+
+@pytest.mark.parametrize("survivors", list(combinations((1, 2, 3, 4), 2)))
+def test_any_two_of_four_nodes_have_a_lease_and_a_surviving_leader_is_the_claimant(survivors) -> None:
+    sim = four_nodes_led_by_the_second()
+    only_these_survive(sim, survivors)
+    sim.run_until(sim.now + 6000)
+    views = [sim.nodes[number].watch.view(sim.nodes[number].clock()) for number in survivors]
+    assert all(view.lease_left_ms for view in views)
+    assert sim.owner in survivors
+    assert sim.nodes[sim.owner].gate_open()
+    assert phase(sim, 2 if 2 in survivors else min(survivors)) == "using"
+
+
+@pytest.mark.parametrize("follower", [1, 3])
+def test_a_leader_gives_way_to_the_node_that_claimed_the_witness_while_its_hactld_restarted(follower: int) -> None:
+    sim = four_nodes_led_by_the_second()
+    leader = sim.nodes[2]
+    leader.daemon_away_until = sim.now + 1000
+    leader.feed(ev.DaemonGone(now_ms=leader.clock()))
+    only_these_survive(sim, (2, follower))
+    sim.run_until(sim.now + 8000)
+    assert (phase(sim, follower), sim.nodes[follower].watch.state.leads) == ("using", True)
+    assert sim.nodes[sim.owner].gate_open()
 
 
 def test_a_node_of_two_whose_daemon_hangs_is_fenced_by_its_own_word() -> None:
