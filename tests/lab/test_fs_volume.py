@@ -418,14 +418,14 @@ def test_async_holes_mounts_without_sync_and_such_a_mount_is_adopted(lab: Lab, f
     first.take()
     mount_on_client(lab)
     first.kill()
-    again = start()
+    again = start(clients=first.clients[0])
     for step in TAKE[:3]:
         again.do(step)
     options = "findmnt -no OPTIONS /srv/v1"
     assert "sync" not in again.node.sh(options).strip().split(",")
     lab.hosts["c1"].sh("cd /mnt/v1 && head -c 65536 /dev/urandom > f && fallocate -p -o 1000 -l 20000 f")
     wait_until_flushed(again, "/srv/v1/export/f")
-    again.do("change_exports", **{"with": {"clients": again.clients, "exports": []}})
+    again.do("change_exports", **{"with": {"clients": ["10.77.1.0/24"], "exports": []}})
     assert "sync" in again.node.sh(options).strip().split(",")
     again.give()
     again.do("mount")
