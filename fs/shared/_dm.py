@@ -18,7 +18,7 @@ from fs.shared._libc import ioctl_in_place
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
 _TARGET = struct.Struct("=QQiI16s")
 _BUFFER_BYTES = 2048
-"""It holds the status of a multipath device with some 60 paths. A longer one reads as empty."""
+"""It holds the status of a multipath device with about 60 paths. A longer one reads as empty."""
 _LISTED = struct.Struct("=QI")
 CONTROL = "/dev/mapper/control"
 _LIST, _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE = 2, 3, 4, 6, 9, 12, 14
