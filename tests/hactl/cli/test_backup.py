@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hactl.backup import commands as backup
+from hactl.backup import configure as backup
 from hactl.backup.settings import BackupSettings
 from tests.hactl.cli.examples import run
 
@@ -20,7 +20,7 @@ TARGET_HOSTS="198.51.100.14"
 def sent(tmp_path, monkeypatch):
     requests = []
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(backup, "_status", lambda name: SimpleNamespace(snapshot_schedule=""))
+    monkeypatch.setattr(backup, "volume_status", lambda name: SimpleNamespace(snapshot_schedule=""))
     monkeypatch.setattr(backup, "call", lambda request: requests.append(request) or SimpleNamespace(changed=True))
     for name, text in (("password", "two s3cret words\n"), ("empty", "\n"), ("public", "ssh-ed25519 AAAA s3cret")):
         (tmp_path / name).write_text(text)
