@@ -19,6 +19,8 @@ Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 NFS_VERSIONS = ("3", "4.0", "4.1", "4.2")
 PROTECT_DAYS_MAX = 3650
 DEFAULT_VERSIONS = ("4.1", "4.2")
+RESTORING = ".hactl-restoring"
+"""This file is in the root of a volume until the restore of a backup has finished."""
 
 
 def interfaces(address_cidr: str) -> tuple[Interface, ...]:

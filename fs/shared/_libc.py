@@ -22,7 +22,7 @@ _GET_ATTRIBUTES, _SET_ATTRIBUTES, _ATTRIBUTES = 0x801C581F, 0x401C5820, struct.S
 """These are from ioctl_xfs_fsgetxattr(2), which ext4 has too."""
 _GET_VERSION = 0x80007601 | struct.calcsize("l") << 16
 _WAIT_BEFORE_WRITE_WAIT_AFTER = 7
-_PIDFD_SEND_SIGNAL, _FSOPEN, _FSCONFIG, _PIDFD_OPEN, _PIDFD_GETFD = 424, 430, 431, 434, 438
+_PIDFD_SEND_SIGNAL, _FSOPEN, _FSCONFIG, _PIDFD_OPEN, _PIDFD_GETFD, _QUOTACTL_FD = 424, 430, 431, 434, 438, 443
 """These system calls have the same numbers on all architectures."""
 _FSOPEN_CLOEXEC = _MFD_CLOEXEC = 1
 _SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
@@ -200,6 +200,13 @@ def set_attributes(file: int, *, flags: int = 0, without: int = 0, project: int 
 def quotactl(command: int, device: str, owner: int, argument: bytes) -> bytes:
     buffer = ctypes.create_string_buffer(argument, len(argument))
     _check(LIBC.quotactl(ctypes.c_uint(command), os.fsencode(device), owner, buffer), device)
+    return buffer.raw
+
+
+def quotactl_fd(command: int, file: int, owner: int, argument: bytes) -> bytes:
+    """Is like `quotactl`, for the file system that has this open file."""
+    buffer = ctypes.create_string_buffer(argument, len(argument))
+    syscall(_QUOTACTL_FD, file, command, owner, buffer)
     return buffer.raw
 
 
