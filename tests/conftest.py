@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["pytester"]
+pytest_plugins = ["pytester", "tests.backup_tools"]
 
 SILENCE_S = 20.0
 WAITING = ("tests/nodewatch/test_processes.py", "tests/hwlab/runner/test_run.py")
