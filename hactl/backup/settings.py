@@ -16,6 +16,7 @@ from urllib.parse import unquote
 
 from fs.shared.decode import structure
 from hactl.backup.requests import RESTIC
+from hactl.backup.retention import Retention
 from hactl.config import secrets
 from hactl.config.directives import DirectiveValue
 from hactl.errors import CommandFailed, Exit
@@ -27,6 +28,16 @@ _SKEW_S = 3600
 _BYTES_MAX = 16_384
 _HOST = re.compile(r"(\w[\w.-]*@)?(?:(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::([0-9]{1,5}))?|([\w.%]*:[\w:.%]+))", re.ASCII)
 _URL_PASSWORD = re.compile(r"(://[^/:@]*:)(.+)@")
+_SFTP = re.compile(r"sftp:(?://([^/]+)/|((?:[^:@]+@)?[^:]+):)(.*)", re.S)
+_BACKENDS = ("sftp", "rest", "s3", "b2", "azure", "gs", "swift", "rclone")
+_RETENTION = ("FORGET", "KEEP", "TARGET_KEEP")
+_RETENTION_NAME = re.compile(r"(?i)(^|_)(KEEP|RETAIN|RETENTION|FORGET|PRUNE|POLICY|DAILY|WEEKLY|MONTHLY|YEARLY)(_|$)")
+_INHERITED = re.compile(
+    r"PATH|HOME|TZ|TERM|TMPDIR|LANG|LC_\w+|PYTHONPATH|GO(GC|MAXPROCS|MEMLIMIT)|RESTIC_CACHE_DIR|XDG_CACHE_HOME"
+    r"|SSL_CERT_(FILE|DIR)|(?i:(https?|all|no)_proxy)"
+)
+"""These variables describe the host. Any other could select a destination, or give access to one."""
+_ASSIGNMENT = re.compile(r"""(?:export\s+)?([A-Z_a-z]\w*)\s*=\s*((?:'[^']*'|"[^"\\$`]*")+|[^\s"'\\$`]*)""", re.ASCII)
 _SECRET_NAME = re.compile(r"PASS|SECRET|TOKEN|KEY|SAS")
 
 
@@ -78,26 +89,55 @@ class BackupSettings(DirectiveValue):
         return now_unix_s >= self.next_unix_s(last_unix_s)
 
     def next_unix_s(self, after_unix_s: int) -> int:
-        return after_unix_s + self.every_s - (after_unix_s - self.at_s) % self.every_s
+        """An interval of several days counts from the day on which the destination was set."""
+        first_unix_s = self.since_unix_s // DAY_S * DAY_S + self.at_s
+        return after_unix_s + self.every_s - (after_unix_s - first_unix_s) % self.every_s
+
+    @property
+    def overdue_s(self) -> int:
+        """Returns the age at which the last success is too old."""
+        return max(DAY_S, self.every_s) + DAY_S
 
     def check(self, kind: str) -> None:
-        if self.every_s < 60 or DAY_S % self.every_s:
-            raise InvalidBackup("the interval must be at least a minute, and must divide a day, as 30m, 6h and 1d do")
+        if not 60 <= self.every_s <= 366 * DAY_S or (DAY_S % self.every_s and self.every_s % DAY_S):
+            rule = "must divide a day, as 30m and 6h do, or be a whole number of days, such as 7d"
+            raise InvalidBackup(f"the interval must be from a minute to a year, and {rule}")
+        self.check_destination(kind)
+        for name in self.variables:
+            if _RETENTION_NAME.search(name) and name not in _RETENTION and not name.startswith("RCLONE_"):
+                raise InvalidBackup(f"{name} would have no effect; remove it, and use --forget '--keep-daily 14'")
+        _ = self.classic_keep, self.target_keep, self.forget
+
+    def check_destination(self, kind: str) -> None:
+        """Checks only what a restore needs too."""
         if len(self.encode()) > _BYTES_MAX:
             raise InvalidBackup(f"the settings and their files are larger than {_BYTES_MAX >> 10} KiB together")
         if any("\0" in value for value in self.variables.values()):
             raise InvalidBackup("a setting contains a NUL character; save its file as UTF-8 text")
         if kind != RESTIC:
-            _ = self.hosts, self.target_keep, self.target_volume, self.directory
-        elif not self.variables.get("RESTIC_REPOSITORY"):
+            _ = self.hosts, self.target_volume, self.directory
+            return
+        if not (repository := self.variables.get("RESTIC_REPOSITORY")):
             raise InvalidBackup("no repository is given")
-        elif not (self.variables.get("RESTIC_PASSWORD") or self.variables.get("RESTIC_PASSWORD_COMMAND")):
+        if not (self.local_path or repository.startswith(tuple(f"{name}:" for name in _BACKENDS))):
+            kinds = ", ".join(f"{name}:" for name in _BACKENDS)
+            raise InvalidBackup(f"the repository must be an absolute path, or begin with one of {kinds}")
+        if not repository.isprintable():
+            raise InvalidBackup("the repository must be a single line without control characters")
+        if not (self.variables.get("RESTIC_PASSWORD") or self.variables.get("RESTIC_PASSWORD_COMMAND")):
             raise InvalidBackup("no password is given; use --password-file")
-        elif self.forget and not re.match(r"--keep-|-[lHdwmyg]$|--group-by|--tag", self.forget[0]):
-            raise InvalidBackup("the policy for old backups must have options of `restic forget`, such as --keep-daily")
-        else:
-            self.refuse_clear_password()
-        _ = self.classic_keep, self.sftp_host
+        if repository.startswith("sftp:") and self.sftp_place is None:
+            raise InvalidBackup("write the repository as sftp:USER@HOST:/PATH, or as sftp://USER@HOST:PORT//PATH")
+        self.refuse_clear_password()
+
+    def has_access_of(self, other: BackupSettings) -> bool:
+        """Returns whether both differ at most in their schedules and in what they keep."""
+        mine, theirs = ({n: v for n, v in each.variables.items() if n not in _RETENTION} for each in (self, other))
+        return (mine, self.ssh_key, self.known_hosts) == (theirs, other.ssh_key, other.known_hosts)
+
+    def environment(self, inherited: Mapping[str, str]) -> dict[str, str]:
+        """Returns all variables for restic, rsync and ssh."""
+        return {name: value for name, value in inherited.items() if _INHERITED.fullmatch(name)} | self.variables
 
     def refuse_clear_password(self, volume: str = "VOLUME") -> None:
         """The keys of S3 only sign the requests."""
@@ -124,14 +164,37 @@ class BackupSettings(DirectiveValue):
 
     @property
     def forget(self) -> list[str]:
-        return self.variables.get("FORGET", "").split()
+        return list(self._retention.forget)
+
+    @property
+    def prune_options(self) -> list[str]:
+        return list(self._retention.prune)
+
+    @property
+    def _retention(self) -> Retention:
+        try:
+            return Retention.parse(self.variables.get("FORGET", ""))
+        except ValueError as error:
+            raise InvalidBackup(f"the policy of --forget is invalid: {error}") from None
+
+    @property
+    def local_path(self) -> str | None:
+        """Returns None unless the repository is a directory of the server itself."""
+        path = self.variables.get("RESTIC_REPOSITORY", "").removeprefix("local:")
+        return path if path.startswith("/") else None
+
+    @property
+    def sftp_place(self) -> tuple[SshHost, str] | None:
+        """Returns the host and the path of an `sftp:` repository."""
+        found = _SFTP.fullmatch(self.variables.get("RESTIC_REPOSITORY", ""))
+        if found is None:
+            return None
+        return SshHost.parse(found[1] or found[2]), unquote(found[3]) if found[1] else found[3]
 
     @property
     def sftp_host(self) -> SshHost | None:
         """Returns None unless hactl has an SSH key or a host key to add to an `sftp:` repository."""
-        pattern = r"sftp:(?://([^/]+)/|((?:[^:@]+@)?[^:]+):)"
-        found = re.match(pattern, self.variables.get("RESTIC_REPOSITORY", ""))
-        return SshHost.parse(found[1] or found[2]) if found and (self.ssh_key or self.known_hosts) else None
+        return place[0] if (self.ssh_key or self.known_hosts) and (place := self.sftp_place) else None
 
     @property
     def hosts(self) -> list[SshHost]:
@@ -185,8 +248,7 @@ def parse_variables(text: str) -> Mapping[str, str]:
     for number, line in enumerate(map(str.strip, re.split(r"\r\n?|\n", text)), start=1):
         if not line or line.startswith(("#", ";")):
             continue
-        found = re.fullmatch(r"""(?:export\s+)?([A-Z_a-z]\w*)\s*=\s*('[^']*'|"[^"\\$`]*"|[^\s"'\\$`]*)""", line, re.A)
-        if found is None:
+        if (found := _ASSIGNMENT.fullmatch(line)) is None:
             raise InvalidBackup(f"line {number} is not NAME=value; write NAME='value', with nothing after the value")
         variables[found[1]] = "".join(shlex.split(found[2]))
     return variables

@@ -20,6 +20,7 @@ from hactl.api.routing import Router
 from hactl.api.status.problems import LOCAL_CHECKS
 from hactl.background import Background, JobOwner
 from hactl.backup.driver import BackupDriver
+from hactl.backup.prober import DestinationProber
 from hactl.backup.requests import BACKUP_SUBJECT
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.freshness import Freshness
@@ -139,7 +140,7 @@ class DaemonParts:
             UsageFeature(router),
         ]
         router.register(self.handlers, LeaderCommands(node), self.clients, self.preflights, errands)
-        router.register(RelayedCommands(config=self.paths.config), *node.features)
+        router.register(RelayedCommands(config=self.paths.config), DestinationProber(), *node.features)
 
     def _build_node(self, config: Config, clock: HostClock, messenger: Messenger, takeovers: TakeoverCounts) -> Node:
         def changed() -> None:

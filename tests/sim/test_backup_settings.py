@@ -4,6 +4,7 @@ import pytest
 
 from hactl.backup.requests import GetBackupSettings, SetBackup
 from hactl.backup.settings import BackupSettings
+from hactl.backup.trial import ProbeDestination, ProbeResult
 from hactl.errors import HaError
 from hactl.protocol.history import GetHistory
 from hactl.protocol.placement import MoveVolume
@@ -51,6 +52,19 @@ def test_the_primary_looks_for_due_runs_while_the_volume_has_settings(cluster, m
     cluster.call(other, SetBackup(volume="v1", kind="restic"))
     cluster.run(25_000)
     assert len(looks) == 2
+
+
+def test_each_node_tries_a_destination_itself_and_keeps_nothing_of_it(cluster, monkeypatch):
+    def run_probe(request):
+        return ProbeResult(error=cluster.world.current.host.name, is_missing=request.private == SET.private)
+
+    monkeypatch.setattr("hactl.backup.prober.run_probe", run_probe)
+    primary, _ = cluster.serve()
+    for name in (host.name for host in cluster.hosts.values()):
+        probe = ProbeDestination(node=name, volume="v1", kind="restic", private=SET.private)
+        assert cluster.call(primary, probe) == ProbeResult(error=name, is_missing=True)
+    assert not cluster.has_logged("s3cret") and "backup" not in repr(cluster.call(primary, GetHistory(kind="all")))
+    assert cluster.call(primary, GET) == {}
 
 
 def test_the_secrets_of_a_removed_volume_are_forgotten(cluster):

@@ -1,5 +1,6 @@
 """The settings of a backup, and when a run is due."""
 
+import shlex
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -10,6 +11,7 @@ from hactl.backup.settings import DAY_S, BackupSettings, InvalidBackup, SshHost,
 from hactl.config.secrets import WITHHELD
 
 NIGHTLY = BackupSettings(variables={}, at_s=5400)
+SPECIAL = 'it\'s "$a" `b` \\ #c'
 
 
 def at(text: str) -> int:
@@ -134,3 +136,57 @@ def test_an_ambiguous_line_is_refused_without_showing_it(line):
     with pytest.raises(InvalidBackup, match=r"^line 2 is not NAME=value") as refused:
         parse_variables(f"B=1\n{line}")
     assert "secret" not in str(refused.value)
+
+
+def test_a_value_that_a_program_has_quoted_for_a_shell_is_read():
+    assert parse_variables(f"A={shlex.quote(SPECIAL)}") == {"A": SPECIAL}
+
+
+def test_a_weekly_run_is_on_the_day_of_the_week_on_which_it_was_set():
+    weekly = replace(NIGHTLY, every_s=7 * DAY_S, since_unix_s=at("2027-01-09 15:00"))
+    assert weekly.next_unix_s(at("2027-01-09 15:10")) == at("2027-01-16 01:30")
+    assert weekly.next_unix_s(at("2027-01-19 09:00")) == at("2027-01-23 01:30")
+    assert (weekly.overdue_s, replace(weekly, every_s=3600).overdue_s) == (8 * DAY_S, 2 * DAY_S)
+
+
+def test_programs_inherit_only_the_variables_that_describe_the_host():
+    host = {"PATH": "/bin", "https_proxy": "http://proxy", "RESTIC_CACHE_DIR": "/cache"}
+    old = dict.fromkeys(("AWS_PROFILE", "B2_ACCOUNT_ID", "RESTIC_REPOSITORY_FILE", "RSYNC_RSH", "SSH_AUTH_SOCK"), "old")
+    assert BackupSettings(variables={"A": "b"}).environment(host | old) == host | {"A": "b"}
+
+
+@pytest.mark.parametrize(
+    ("policy", "forget", "prune"),
+    [
+        ("", "", ""),
+        ("--prune --keep-daily 7", "--keep-daily 7", ""),
+        ("-d7 -w 04 --keep-within=1y6m -c", "--keep-daily 7 --keep-weekly 4 --keep-within 1y6m", ""),
+        ("--keep-yearly unlimited -m -1", "--keep-yearly 999999 --keep-monthly 999999", ""),
+        ("--group-by '' --max-unused 10% -l 3 --repack-small", "--keep-last 3", "--max-unused 10% --repack-small"),
+    ],
+)
+def test_a_policy_is_divided_between_forget_and_prune(policy, forget, prune):
+    settings = BackupSettings(variables={"FORGET": policy})
+    assert (settings.forget, settings.prune_options) == (forget.split(), prune.split())
+
+
+@pytest.mark.parametrize(
+    ("policy", "error"),
+    [
+        ("--keep-dialy 14", "did you mean --keep-daily"),
+        ("--keep-daily", "needs a number"),
+        ("--keep-daily --keep-weekly 4", "needs a number"),
+        ("--keep-within 4w", "needs a duration"),
+        ("--keep-daily 0", "needs a rule that keeps backups"),
+        ("--keep-tag mine", "needs a rule that keeps backups"),
+        ("--prune", "needs a rule that keeps backups"),
+        ("--keep-daily 7 14", "'14' is not one of the options"),
+        ("--keep-daily 7 --host v2", "'--host' is not one of the options"),
+        ("--keep-daily 7 --dry-run", "'--dry-run' is not one of the options"),
+        ("--keep-daily '7", "No closing quotation"),
+    ],
+)
+def test_a_policy_that_fails_or_has_another_effect_is_refused(policy, error):
+    variables = {"RESTIC_REPOSITORY": "/a", "RESTIC_PASSWORD": "pw", "FORGET": policy}
+    with pytest.raises(InvalidBackup, match=error):
+        BackupSettings(variables=variables).check("restic")
