@@ -41,7 +41,7 @@ class Retention(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Retention:
         """Raises ValueError."""
-        words, keeps_any = iter(shlex.split(text)), False
+        words, keeps_any = iter(shlex.split(" ".join(text.split()))), False  # A pasted text may have no-break spaces.
         forget, prune = list[str](), list[str]()
         for word in words:
             name, value = _name_and_value(word)

@@ -160,6 +160,7 @@ def test_programs_inherit_only_the_variables_that_describe_the_host():
     [
         ("", "", ""),
         ("--prune --keep-daily 7", "--keep-daily 7", ""),
+        ("--keep-daily\u00a07", "--keep-daily 7", ""),
         ("-d7 -w 04 --keep-within=1y6m -c", "--keep-daily 7 --keep-weekly 4 --keep-within 1y6m", ""),
         ("--keep-yearly unlimited -m -1", "--keep-yearly 999999 --keep-monthly 999999", ""),
         ("--group-by '' --max-unused 10% -l 3 --repack-small", "--keep-last 3", "--max-unused 10% --repack-small"),
