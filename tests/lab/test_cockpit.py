@@ -155,7 +155,7 @@ class TestOnStockHosts:
         page, servers = site.page, [site.lab.hosts[name] for name in ("n1", "n2")]
         install_packages([*servers, site.node], ["restic"], site.work / "restic")
         script = "echo secret >/run/key; hactl volume backup set-restic v1 /srv/restic --password-file /run/key"
-        server(site.lab).sh(script, timeout_s=300)
+        server(site.lab).sh(f"{script} --no-probe", timeout_s=300)
         page.frame.get_by_role("button", name="Read the lists again").click()
         page.plan("Run now…")
         page.dialog.get_by_role("button", name="Run").click()

@@ -145,7 +145,8 @@ class Site:
             return "node-unreachable" in {each["code"] for each in status([node])["problem_details"]}
 
         self.inbox.skip()
-        hactl(self.n2, f"volume backup set-offsite v1 absent@{self.client.addresses[LAN]} --directory /copies")
+        options = "--directory /copies" + " --no-probe" * (self.n2 in self.upgraded())
+        hactl(self.n2, f"volume backup set-offsite v1 absent@{self.client.addresses[LAN]} {options}")
         await_mail("volume v1: .* has failed")
         hactl(self.n2, "volume backup remove v1 offsite")
         self.n3.power.off()
