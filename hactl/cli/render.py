@@ -11,11 +11,11 @@ import click
 
 from hactl.cli.client import harmless
 from hactl.cli.show.problems import line
+from hactl.problems.incidents import Incident, Symptom, incidents
 from hactl.protocol.codec import encode
 from hactl.protocol.status import UNREACHABLE, NodeStanding, VolumeState, Wanted
 
 if TYPE_CHECKING:
-    from hactl.problems import Problem
     from hactl.protocol.history import ClusterEvent, HistoryEntry
     from hactl.protocol.node_details import NodeDetail
     from hactl.protocol.placement import Explanation, Succession
@@ -58,11 +58,11 @@ def status(state: ClusterStatus, *, verbose: bool = False) -> str:
     term = f" (term {state.term})" if verbose else ""
     watchdog = f" (watchdog {'off' if state.watchdog is None else 'on'})" if verbose else ""
     risks = [harmless(f"volume {row.name}: {_risk(row)}", keep="") for row in state.volumes if row.risk]
-    found = state.problem_details
+    found = incidents(state.problem_details)
     sections = {
         "Accepted risks:": risks,
-        "Warnings:": [_problem(problem, verbose=verbose) for problem in found if not problem.fails_check],
-        "Wrong:": [_problem(problem, verbose=verbose) for problem in found if problem.fails_check],
+        "Warnings:": [_incident(incident, verbose=verbose) for incident in found if not incident.worst.fails_check],
+        "Wrong:": [_incident(incident, verbose=verbose) for incident in found if incident.worst.fails_check],
     }
     parts = [
         f"cluster {state.cluster}   leader {plain(state.leader)}{term}   "
@@ -79,10 +79,16 @@ def status(state: ClusterStatus, *, verbose: bool = False) -> str:
     return "\n\n".join(parts)
 
 
-def _problem(problem: Problem, *, verbose: bool) -> str:
+def _incident(incident: Incident, *, verbose: bool) -> str:
+    """The consequences are indented below their cause."""
+    return "\n    ".join(_symptom(symptom, verbose=verbose) for symptom in (incident.cause, *incident.consequences))
+
+
+def _symptom(symptom: Symptom, *, verbose: bool) -> str:
+    problem = symptom.problem
     since = f" since {utc(problem.since_unix_s)}" if problem.since_unix_s else ""
-    details = f"\n    {problem.code}, {problem.severity}{since}; see docs/{problem.runbook}"
-    return line(problem) + (harmless(details) if verbose else "")
+    details = f"\n      {problem.code}, {problem.severity}{since}; see docs/{problem.runbook}"
+    return line(symptom) + (harmless(details) if verbose else "")
 
 
 def _mirrored(state: ClusterStatus) -> list[VolumeStatus]:

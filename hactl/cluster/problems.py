@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 
-from hactl.cluster.members import ClusterFacts, MemberFacts
-from hactl.problems import Problem
-from hactl.problems.kinds import CRITICAL, SEE_LOG, SEE_VOLUME_LOG, WARNING, ProblemKind
+from hactl.cluster.members import ClusterFacts, MemberFacts, hears_nothing
+from hactl.problems import Harm, Problem
+from hactl.problems.kinds import CRITICAL, SEE_LOG, SEE_VOLUME_LOG, WARNING, ProblemKind, SeenBy
 from hactl.protocol.status import UNREACHABLE, ClusterStatus, Wanted, votes_problem
 from nodewatch.ipc.view import NodeView, View
 
@@ -49,14 +49,16 @@ NO_LEADER = ProblemKind(
     "No leader is elected, so no volume can fail over.",
     "if this lasts, run `hactl node list`, and bring back the nodes that cannot vote",
     "HactlNoQuorum",
+    harm=Harm.NO_FAILOVER,
     needs_nodes=True,
 )
 DAEMON_DOWN = ProblemKind(
     "daemon-down",
     WARNING,
     "hactld or node watch has ended or does not respond on a node.",
-    "see `journalctl -u hactld -u hactl-nodewatch` on {node}",
+    "if this lasts, see `journalctl -u hactld` on {node}, and run `systemctl restart hactld` there",
     NOT_READY_PAGE,
+    harm=Harm.LESS_REDUNDANCY,
     excusable=True,
 )
 
@@ -69,7 +71,30 @@ def leadership(scene: ClusterScene) -> Iterator[Problem]:
     if not state.quorum:
         yield NO_QUORUM("no quorum: this node cannot reach a majority of the nodes, so it cannot serve volumes")
     elif state.leader is None:
-        yield NO_LEADER("no leader is elected yet: until then no node can take over a volume")
+        text = "no leader is elected yet: until then no node can take over a volume"
+        lost = (node.name for node in state.nodes if not node.reachable)
+        yield NO_LEADER(text, cause=obstacle_among(lost, scene.facts))
+
+
+REPORTS_OUTDATED = ProblemKind(
+    "reports-outdated",
+    WARNING,
+    "Reports of a running node were missed, so its problems may be missing from the status.",
+    "wait a few seconds; if this lasts, run `hactl node show {node}`, and check the heartbeat links",
+    NOT_READY_PAGE,
+    harm=Harm.UNKNOWN,
+    advisory=True,
+    excusable=True,
+)
+
+
+def outdated_reports(scene: ClusterScene) -> Iterator[Problem]:
+    """The last report of such a node may say that all is well."""
+    for node in scene.state.nodes:
+        seen = scene.view.nodes[node.name]
+        is_outdated = node.name in scene.catching_up or seen.messages_delayed or hears_nothing(seen)
+        if is_outdated and node.ready and not node.votes_only:
+            yield REPORTS_OUTDATED(f"{scene.state.me} lacks its current reports", node=node.name)
 
 
 CANNOT_VOTE = ProblemKind(
@@ -78,6 +103,8 @@ CANNOT_VOTE = ProblemKind(
     "A node cannot store its votes.",
     "repair the file system of /var/lib/hactl there, and restart no other node until then",
     "HactlNodeCannotVote",
+    harm=Harm.NO_FAILOVER,
+    seen_by=SeenBy.ALL_NODES,
 )
 STATE_DIRECTORY_FULL = ProblemKind(
     "state-directory-full",
@@ -104,7 +131,11 @@ NODE_UNREACHABLE = ProblemKind(
     "A node sends no heartbeats.",
     "switch it on, or check its network and `systemctl status hactl-nodewatch` there",
     "HactlNodeOverdue",
+    harm=Harm.LESS_REDUNDANCY,
     excusable=True,
+    follows=(NO_QUORUM,),
+    seen_by=SeenBy.ANY_NODE,
+    hidden_by=("node-fenced",),
 )
 NODE_FENCED = ProblemKind(
     "node-fenced",
@@ -112,8 +143,10 @@ NODE_FENCED = ProblemKind(
     "An administrator has fenced a node.",
     "run `hactl unfence {node}` when it is safe",
     "manual/fencing.md#fence-a-node-by-hand",
+    harm=Harm.LESS_REDUNDANCY,
     planned=True,
     absorbs=NODE_UNREACHABLE,
+    seen_by=SeenBy.ANY_NODE,
 )
 
 
@@ -125,13 +158,49 @@ def readiness(name: str, view: NodeView, facts: ClusterFacts) -> list[Problem]:
         found = [*obstacles(replace(member, revoked=False) if excluded else member, name in facts.orders.drained)]
     if excluded:
         text = f"an administrator fenced it, so it serves nothing until `hactl unfence {name}`"
-        step = "" if view.state == "alive" else "find out why it was fenced, before you switch it on"
-        found.append(NODE_FENCED(text, step))
+        step = f"find out why it was fenced; then run `hactl unfence {name}`, and switch it on"
+        found.append(NODE_FENCED(text, "" if view.state == "alive" else step))
     return [replace(problem, nodes=(name,)) for problem in found]
 
 
+def obstacle_among(nodes: Iterable[str], facts: ClusterFacts) -> Problem | None:
+    """Returns a problem that keeps one of these nodes from taking any volume, and prefers that of a lost node."""
+    for name in sorted(facts.nodes.keys() & nodes, key=lambda name: (facts.nodes[name].alive, name)):
+        if name in facts.orders.fenced:
+            return NODE_FENCED("fenced", node=name)
+        first = next(obstacles(facts.nodes[name], name in facts.orders.drained), None)
+        if first and first.volume is None:
+            return replace(first, nodes=(name,))
+    return None
+
+
+def absence_among(hosts: Iterable[str], facts: ClusterFacts) -> Problem | None:
+    """Returns the problem of one of these nodes that is off or still starting, which explains the loss of its disks."""
+
+    def is_absent(name: str) -> bool:
+        node = facts.nodes[name]
+        is_starting = node.daemon != "ok" or node.report is None or node.report.scanning
+        return not node.alive or is_starting or (node.revoked and name not in facts.orders.fenced)
+
+    return obstacle_among(filter(is_absent, facts.nodes.keys() & hosts), facts)
+
+
+NODE_WITHOUT_STATE = ProblemKind(
+    "node-without-state",
+    WARNING,
+    "A new or restored node waits for the others before it takes part.",
+    "start the nodes for which it waits",
+    "manual/maintenance.md#reinstall-or-restore-a-node",
+)
 NODE_JOINING = ProblemKind(
-    "node-joining", WARNING, "A node has returned, and is not ready yet.", SEE_LOG, NOT_READY_PAGE, excusable=True
+    "node-joining",
+    WARNING,
+    "A node has returned, and is not ready yet.",
+    SEE_LOG,
+    NOT_READY_PAGE,
+    excusable=True,
+    follows=(NODE_WITHOUT_STATE, DAEMON_DOWN, NO_QUORUM, NO_LEADER),
+    shares_cause=True,
 )
 NODE_DRAINED = ProblemKind(
     "node-drained",
@@ -147,6 +216,7 @@ NODE_UNFIT = ProblemKind(
     "A node cannot write to its state directory or start its helper programs.",
     "repair that, or reinstall hactl on {node}",
     "HactlNodeUnfit",
+    harm=Harm.LESS_REDUNDANCY,
 )
 NODE_NOT_READY = ProblemKind(
     "node-not-ready",
@@ -154,8 +224,11 @@ NODE_NOT_READY = ProblemKind(
     "A node could not take a volume.",
     SEE_VOLUME_LOG,
     NOT_READY_PAGE,
+    harm=Harm.LESS_REDUNDANCY,
     excusable=True,
     is_effect=True,
+    follows=(NODE_FENCED, DAEMON_DOWN, NODE_JOINING, NODE_UNFIT),
+    shares_cause=True,
 )
 VOLUME_MOVING = ProblemKind(
     "volume-moving",
@@ -163,6 +236,8 @@ VOLUME_MOVING = ProblemKind(
     "A failover or move is in progress, or has only just ended.",
     "wait a few seconds; if this lasts, run `hactl explain {volume}`",
     STATES_PAGE,
+    shares_cause=True,
+    seen_by=SeenBy.PRIMARY,
 )
 
 
@@ -174,17 +249,18 @@ def obstacles(node: MemberFacts, drained: bool = False) -> Iterator[Problem]:
     if node.revoked:
         yield NODE_JOINING("revoked: its node lease is not renewed until it has released its volumes")
     if node.daemon != "ok":
-        yield DAEMON_DOWN(f"its hactld is {node.daemon}", "see `journalctl -u hactld` there")
+        yield DAEMON_DOWN(f"its hactld is {node.daemon}")
     if (report := node.report) is None or node.has_restarted:
         yield NODE_JOINING("its hactld has not reported yet")
         return
     if report.standby and drained:
         yield NODE_DRAINED("drained")
+    elif report.standby and report.without_state:
+        yield NODE_JOINING("still joining", "if this lasts, run `hactl status` there, which says whom it waits for")
     elif report.standby:
-        kind = NODE_JOINING if report.without_state else NODE_DRAINED
-        yield kind("drained locally, or still joining", "if this lasts, run `hactl node resume` there")
-    if report.unfit:
-        yield NODE_UNFIT(report.unfit)
+        yield NODE_DRAINED("drained locally", "if this lasts, run `hactl node resume` there")
+    if report.unfit:  # A hactld that has just started is unfit until its first checks have run.
+        yield (NODE_JOINING if report.scanning else NODE_UNFIT)(report.unfit)
     if report.scanning:
         yield NODE_JOINING("its hactld has not read all its disks yet")
     for volume, each in sorted(report.volumes.items()):

@@ -8,13 +8,13 @@ from datetime import timedelta
 from fencing.label import MemberState
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.copies import copies_of, newest_report
-from hactl.cluster.problems import ClusterScene
+from hactl.cluster.problems import ClusterScene, absence_among
 from hactl.config.local_disks import is_local, local_disks
 from hactl.config.storage_orders import pending_orders
-from hactl.problems import Problem
-from hactl.problems.kinds import WARNING, ProblemKind
+from hactl.problems import Harm, Problem
+from hactl.problems.kinds import WARNING, ProblemKind, SeenBy
 from hactl.volume.problems import Checks, VolumeScene
-from hactl.volume.problems.mirror import MIRROR_DEGRADED, is_excused
+from hactl.volume.problems.mirror import BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED, is_excused
 from hactl.volume.problems.service import NO_BACKUP_NODE
 
 DISK_UNUSABLE = ProblemKind(
@@ -23,7 +23,10 @@ DISK_UNUSABLE = ProblemKind(
     "A node cannot read, share or reach a disk.",
     "check that disk and the storage network with `journalctl -k` and `hactl doctor` on {node}",
     "manual/troubleshooting.md#local-disks",
+    harm=Harm.LESS_REDUNDANCY,
     excusable=True,
+    shares_cause=True,
+    seen_by=SeenBy.ALL_NODES,
 )
 
 
@@ -42,7 +45,8 @@ def disks(scene: ClusterScene) -> Iterator[Problem]:
     facts = scene.facts
     for wwid, disk in local_disks(facts.orders.directives, facts.orders.numbers).items():
         for node, trouble in () if _is_lost(disk.node, facts) else disk_troubles(wwid, facts).items():
-            yield DISK_UNUSABLE(f"local disk {wwid}: {trouble}", node=node, planned=disk.node in scene.excused)
+            text, cause = f"local disk {wwid}: {trouble}", absence_among([disk.node], facts)
+            yield DISK_UNUSABLE(text, node=node, planned=disk.node in scene.excused, cause=cause)
 
 
 def unusable_devices(
@@ -53,7 +57,8 @@ def unusable_devices(
     hosts = {devices.get(wwid): disk.node for wwid, disk in shared.items()}
     for device, why in sorted(errors.items()):
         if not _is_lost(host := hosts.get(device, ""), facts):
-            yield DISK_UNUSABLE(f"{device}: {why.removeprefix(f'{device}: ')}", planned=host in excused)
+            text = f"{device}: {why.removeprefix(f'{device}: ')}"
+            yield DISK_UNUSABLE(text, planned=host in excused, cause=absence_among([host], facts))
 
 
 SINGLE_COPY = ProblemKind(
@@ -62,9 +67,12 @@ SINGLE_COPY = ProblemKind(
     "Only one leg of a mirror on local disks is complete. This includes the lack of a backup node.",
     "if no copy begins, check the other disk with `hactl disk list` and `hactl doctor`",
     "HactlMirrorDegraded",
+    harm=Harm.SINGLE_COPY,
     needs_nodes=True,
     is_effect=True,
     absorbs=NO_BACKUP_NODE,
+    follows=(BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED),
+    shares_cause=True,
 )
 
 
@@ -88,7 +96,8 @@ def single_copy(scene: VolumeScene) -> Iterator[Problem]:
             step = f"to mirror it, run `hactl volume add-leg {volume.name} NODE:DEVICE --witness NODE`"
         elif scene.step is None and volume.change.next:  # Its disk was restored.
             step = f"to finish the change of its disks, run `hactl volume move {volume.name}`"
-    yield SINGLE_COPY(text, step, planned=is_excused(scene))
+    cause = absence_among(scene.leg_hosts() - {only}, scene.cluster.facts)
+    yield SINGLE_COPY(text, step, planned=is_excused(scene), cause=cause)
 
 
 def missing_disks(scene: VolumeScene) -> Iterator[Problem]:
@@ -109,7 +118,8 @@ def missing_disks(scene: VolumeScene) -> Iterator[Problem]:
             old = host if host and [*volume.hosts.values()].count(host) == 1 else wwid
             command = f"hactl volume replace-lun {volume.name} {old} {host or 'NODE'}{device}"
             text = f"its {kind} {f'on {host}' if host else wwid} is missing"
-            yield MIRROR_DEGRADED(text, f"to replace it, run `{command}`", planned=is_excused(scene))
+            step = f"{'attach it again; if it is lost' if host else 'to replace it'}, run `{command}`"
+            yield MIRROR_DEGRADED(text, step, planned=is_excused(scene))
 
 
 CHECKS = Checks(cluster=(disks,), volume=(single_copy, missing_disks))

@@ -6,9 +6,10 @@ lists the modules that have checks.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 
 
 class Severity(StrEnum):
@@ -18,6 +19,18 @@ class Severity(StrEnum):
     """Clients or their data are affected."""
     WARNING = "warning"
     """Clients are served, but redundancy is reduced, or something needs attention soon."""
+
+
+class Harm(IntEnum):
+    """The values of `Problem.harm`, which ranks the problems of one severity."""
+
+    MINOR = 0
+    LESS_REDUNDANCY = 10
+    NO_FAILOVER = 20
+    UNKNOWN = 30
+    SINGLE_COPY = 40
+    OUTAGE = 50
+    DAMAGE = 60
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,11 +54,28 @@ class Problem:
     """It follows from an administrator's order, such as a drain, a planned move or a rolling reboot."""
     local: bool = False
     """Only the reporting node knows of it."""
+    harm: int = 0
+    cause: str | None = None
+    """The `key` of the problem from which it follows, or with which it shares its cause."""
+
+    @property
+    def key(self) -> str:
+        """It stays the same while the problem lasts, although the text may change. Several problems may share it."""
+        return " ".join([self.code, self.volume or "-", *self.nodes])
 
     @property
     def identity(self) -> tuple[str, str | None, tuple[str, ...]]:
-        """It stays the same while the problem lasts, although the text may change. Several problems may share it."""
         return self.code, self.volume, self.nodes
+
+    @property
+    def rank(self) -> tuple[bool, bool, int]:
+        """The worst problem has the lowest one."""
+        return self.severity != Severity.CRITICAL, not self.fails_check, -self.harm
+
+    @property
+    def advice(self) -> str:
+        """The step without the name of the volume. It is equal for all volumes that need the same remedy."""
+        return re.sub(rf"(?<![\w-]){re.escape(self.volume)}(?![\w-])", "", self.step) if self.volume else self.step
 
     @property
     def subject(self) -> str:
@@ -59,5 +89,5 @@ class Problem:
 
 
 def ranked(problems: Iterable[Problem]) -> list[Problem]:
-    """Puts the critical problems first, and otherwise keeps their order."""
-    return sorted(problems, key=lambda problem: problem.severity != Severity.CRITICAL)
+    """Puts the worst problems first, and otherwise keeps their order."""
+    return sorted(problems, key=lambda problem: problem.rank)

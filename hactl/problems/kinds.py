@@ -6,13 +6,25 @@ A code never changes its meaning. docs/reference/problems.md is generated from t
 from __future__ import annotations
 
 from dataclasses import KW_ONLY, dataclass
+from enum import Enum, auto
 
-from hactl.problems import Problem, Severity
+from hactl.problems import Harm, Problem, Severity
 
 CRITICAL, WARNING = Severity.CRITICAL, Severity.WARNING
 SEE_LOG = "if this lasts, run `journalctl -u hactld` on {node}"
 SEE_VOLUME_LOG = "if this lasts, run `journalctl VOLUME={volume}` and `hactl doctor` on {node}"
 CATALOGUE: dict[str, ProblemKind] = {}
+
+
+class SeenBy(Enum):
+    """Whose reports can show that a problem has ended. Without them, its absence from the status means nothing."""
+
+    SUBJECT = auto()
+    """The nodes that it names, and the primary of the volume that it names."""
+    PRIMARY = auto()
+    """The present primary of its volume, also if the problem names a former one."""
+    ANY_NODE = auto()
+    ALL_NODES = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +38,8 @@ class ProblemKind:
     step: str
     page: str
     _: KW_ONLY
+    harm: Harm | None = None
+    """By default, a critical problem is an outage, and any other is minor."""
     advisory: bool = False
     """Clients are not affected, so `status --check` succeeds without `--warnings`."""
     planned: bool = False
@@ -40,6 +54,15 @@ class ProblemKind:
     """It usually follows from another problem, so a notification names that one first."""
     absorbs: ProblemKind | None = None
     """If its subject has only one problem of that kind, the two are shown as one."""
+    follows: tuple[ProblemKind, ...] = ()
+    """A problem of one of these kinds is its cause, if that concerns its volume, its node or the whole cluster."""
+    shares_cause: bool = False
+    """Its problems have one cause if they have the same nodes and need the same remedy, whatever their volumes."""
+    seen_by: SeenBy = SeenBy.SUBJECT
+    hidden_by: tuple[str, ...] = ()
+    """The codes of the problems that its check reports in its place."""
+    found_within_s: int = 0
+    """Its check may need this long to find it again after a failover or a restart of hactld."""
 
     def __post_init__(self) -> None:
         assert self.code not in CATALOGUE, f"two kinds of problems have the code {self.code}"
@@ -58,8 +81,11 @@ class ProblemKind:
         volume: str = "",
         planned: bool = False,
         since_unix_s: int | None = None,
+        cause: Problem | None = None,
     ) -> Problem:
-        """Returns a problem of this kind. `step` replaces that of the kind."""
+        """Returns a problem of this kind. `step` replaces that of the kind, and `cause` takes precedence over
+        `follows`."""
+        usual_harm = Harm.OUTAGE if self.severity is CRITICAL else Harm.MINOR
         return Problem(
             code=self.code,
             severity=self.severity.value,
@@ -71,6 +97,8 @@ class ProblemKind:
             since_unix_s=since_unix_s,
             fails_check=not self.advisory,
             planned=planned or self.planned,
+            harm=int(usual_harm if self.harm is None else self.harm),
+            cause=cause.key if cause else None,
         )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
-from hactl.problems import Problem
+from hactl.problems import Problem, ranked
 from hactl.problems.kinds import kind_by_code
 
 
@@ -35,7 +35,8 @@ def _absorbed(problems: list[Problem]) -> list[Problem]:
         parts = [problem for problem in problems if problem.code == kind.code]
         if len(parts) == sum(problem.code == whole.code for problem in problems) == 1:
             (part,) = parts
-            text = f"{part.text}, and {whole.text}" if part.nodes == whole.nodes else f"{whole.text}; {located(part)}"
+            both = ", and ".join(each.text for each in ranked((part, whole)))
+            text = both if part.nodes == whole.nodes else f"{whole.text}; {located(part)}"
             problems = [replace(each, text=text) if each is whole else each for each in problems if each is not part]
     return problems
 
@@ -49,9 +50,9 @@ def located(problem: Problem) -> str:
 class Onsets:
     """Remembers when each problem was first seen, for as long as it lasts."""
 
-    _since_unix_s: dict[tuple[str, str | None, tuple[str, ...]], int] = field(default_factory=dict)
+    _since_unix_s: dict[str, int] = field(default_factory=dict)
 
     def dated(self, problems: Sequence[Problem], now_unix_s: int) -> tuple[Problem, ...]:
         before = self._since_unix_s
-        self._since_unix_s = since = {each.identity: before.get(each.identity, now_unix_s) for each in problems}
-        return tuple(replace(each, since_unix_s=each.since_unix_s or since[each.identity]) for each in problems)
+        self._since_unix_s = since = {each.key: before.get(each.key, now_unix_s) for each in problems}
+        return tuple(replace(each, since_unix_s=each.since_unix_s or since[each.key]) for each in problems)

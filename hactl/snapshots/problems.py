@@ -34,6 +34,7 @@ SNAPSHOT_SPACE_LOW = ProblemKind(
     "see `hactl volume snapshot list {volume}` for what each snapshot would free",
     "manual/snapshots.md#when-space-runs-out",
     advisory=True,
+    hidden_by=("volume-full",),
 )
 SNAPSHOTS_EVICTED = ProblemKind(
     "snapshots-evicted",
@@ -42,6 +43,7 @@ SNAPSHOTS_EVICTED = ProblemKind(
     "to keep more of them, enlarge its disks and run `hactl volume grow {volume}`",
     "HactlSnapshotsEvicted",
     advisory=True,
+    hidden_by=("volume-full", "snapshot-space-low"),
 )
 
 

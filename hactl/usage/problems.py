@@ -14,7 +14,7 @@ from hactl.volume.problems import Checks
 FULL_BYTES = 4 << 20
 """Writes fail while a little is still free, because the file system reserves room for their metadata."""
 LOW_PERCENT, LOW_FILES = 5, 1000
-_ROOM = "delete files, or enlarge its disks and run `hactl volume grow {volume}`"
+_ROOM = "enlarge its disks and run `hactl volume grow {volume}`, or delete files"
 
 VOLUME_FULL = ProblemKind("volume-full", CRITICAL, "Writes fail for lack of space or inodes.", _ROOM, "HactlVolumeFull")
 VOLUME_ALMOST_FULL = ProblemKind(
@@ -24,6 +24,7 @@ VOLUME_ALMOST_FULL = ProblemKind(
     _ROOM,
     "HactlVolumeFull",
     advisory=True,
+    hidden_by=("volume-full", "snapshot-space-low"),
 )
 
 

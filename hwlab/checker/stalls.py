@@ -95,7 +95,7 @@ def judge_outages(history: RunHistory, judgement: Judgement) -> Iterator[Reason]
 def complaint(check: StatusCheck, volume: str) -> str:
     """The first line below "Wrong:" that names the volume, if the command failed. The table above it does not count."""
     lines = check.output.partition("Wrong:")[2].splitlines() if check.status else []
-    named = re.compile(rf"\s*volume {re.escape(volume)}:")
+    named = re.compile(rf"\s*volumes? (\S+, )*{re.escape(volume)}(, \S+)*:")
     return next((line.strip() for line in lines if named.match(line)), "")
 
 

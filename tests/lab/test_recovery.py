@@ -19,6 +19,7 @@ from tests.lab.test_first_day import prepare
 from tests.lab.test_local_disks import assert_legs_equal, await_writes, volume
 from tests.lab.test_mirror_accidents import NODES, copy_disks, restore
 from tests.lab.test_sick_disks import write_topology
+from tests.next_steps import ends
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 VIRTUAL = "timing = { overdue_ms = 5000, lease_ms = 5900, daemon_hang_ms = 6000 }"
@@ -110,6 +111,7 @@ def test_a_replacement_finishes_although_its_command_is_killed(lab):
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
 
 
+@ends("volume-down", "volume recover")
 def test_three_hosts_are_restored_from_backups_of_different_times(lab, tmp_path):
     for name in ("n3", "n1", "n2"):
         hactl(lab, "hactl volume move v1")
@@ -146,6 +148,7 @@ def test_the_mirror_witness_is_restored_under_a_primary_with_one_leg(lab):
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
 
 
+@ends("volume-down", "node reinstall")
 def test_the_host_with_the_only_complete_leg_loses_its_system_disk(lab):
     before = volume(lab)["hosts"]
     lab.hosts["n1"].power.off()
@@ -169,6 +172,7 @@ def test_a_reinstalled_third_host_gets_a_new_mirror_witness(lab):
     assert_all_there(lab.hosts["c1"], writer.end()["acknowledged"])
 
 
+@ends("single-copy", "volume add-leg")
 def test_one_server_and_the_third_host_are_lost_for_good(lab):
     keep(lab, "survivor")
     for name, files in (("n3", "*.cow"), ("n2", "*.cow"), ("n2", "disk*.img")):

@@ -12,6 +12,7 @@ from hwlab.cluster.faults import inject
 from hwlab.cluster.setup import serve, wait_until
 from tests.lab.labs import WritingClient, assert_valid, served_lab, server
 from tests.lab.test_local_disks import assert_legs_equal, await_writes, volume
+from tests.next_steps import ends
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 DEFAULT_KERNEL = "7.2"
@@ -180,6 +181,7 @@ def test_a_comparison_repairs_a_sector_from_the_other_leg(lab):
     assert backup.sh(f"dd if={local_disks.FALLIBLE} bs=4k skip={sector // 8} count=1 iflag=direct") == "x" * 4096
 
 
+@ends("legs-differ", "volume retry-leg")
 @pytest.mark.only("6.12_")
 def test_a_leg_that_was_changed_while_it_was_away_is_named_avoided_and_overwritten(lab):
     (primary, backup), third = servers(lab), lab.hosts["n3"]

@@ -9,6 +9,7 @@ from hwlab.checker.gather import kernel_failure
 from hwlab.cluster.setup import wait_until
 from tests.lab.labs import HERE, WritingClient, served_lab
 from tests.lab.test_import import await_served, disks, hactl, mount, volumes
+from tests.next_steps import ends
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 TOPOLOGY = """
@@ -110,6 +111,7 @@ def lab(request, tmp_path_factory):
         assert not any(kernel_failure(host.console()) for host in made.hosts.values())
 
 
+@ends("volume-full", "volume snapshot remove")
 @pytest.mark.parametrize("pattern", OVERWRITES)
 @pytest.mark.parametrize("name", ["v1", "v8"])
 def test_an_overwrite_stops_only_its_client_and_the_step_of_the_status_makes_room(lab, name, pattern):

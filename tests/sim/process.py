@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
@@ -462,6 +462,9 @@ class SimClient:
     def ungate(self, volume: str) -> None:
         link = self._connected()
         link.to_watch(lambda: self._watch.give_gate_back(link, volume))
+
+    def nodes_off(self, nodes: Sequence[str]) -> None:
+        self._order(lambda now: event_of({"t": "off", "nodes": list(nodes)}, now))
 
     def revoke(self, node: str) -> None:
         self._order(lambda now: ev.RevokeRequested(now_ms=now, node=node))

@@ -11,6 +11,7 @@ from fs.mount.mirror.model import CLEAR_S
 from hactl.config.storage_orders import pending_orders
 from hactl.local_disks import problems
 from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S
+from tests.next_steps import ends
 
 from .mirror_model.disks import CHUNKS, FOREIGN
 from .mirror_model.sysfs import modelled_devices
@@ -86,6 +87,7 @@ def test_the_status_leads_out_of_a_leg_that_was_changed_while_it_was_away(leg, a
     assert not any(FOREIGN in world.arrays[wwid].chunks[chunk] for wwid in (A, B) for chunk in CHUNKS)
 
 
+@ends("single-copy", "volume move")
 def test_the_status_leads_out_of_a_removal_of_a_leg_that_a_restore_has_brought_back():
     world, proposals = World(0), []
     world.unanswered, world.checker.proposed = 0, proposals.append

@@ -47,7 +47,7 @@ export function overview(view) {
   ];
   const risks = status.volumes.filter((volume) => volume.risk);
   return [
-    problemList(status.summary.problems),
+    problemList(status.summary.incidents),
     card("Hosts and volumes", tools,
       picture(view, status.volumes),
       !status.volumes.length && !status.missing_volumes.length && h("p", {},
@@ -58,31 +58,43 @@ export function overview(view) {
 
 /**
  * The result is an element even without problems, so that their arrival leaves the focus in the cards below.
- * @param {Problem[]} problems
+ * @param {Incident[]} incidents
  */
-export function problemList(problems) {
-  /** @type {Map<string, Problem[]>} Volumes with the same problem share an entry. */
-  const alike = new Map();
-  for (const found of problems) {
-    const key = JSON.stringify([found.code, found.nodes, found.text, found.step, !found.volume]);
-    alike.set(key, [...alike.get(key) ?? [], found]);
-  }
-  const entries = [...alike.values()].map(problem);
-  const [first, more] = [entries.slice(0, PROBLEMS_SHOWN), entries.slice(PROBLEMS_SHOWN)];
-  return h("div.problems", {}, problems.length > 0 && card("Problems", null,
-    h("ul", {}, first),
-    more.length > 0 && h("details", {}, h("summary", {}, `${more.length} more`), h("ul", {}, more))));
+export function problemList(incidents) {
+  const entries = incidents.map(incident);
+  return h("div.problems", {}, entries.length > 0 && card("Problems", null, list(entries)));
 }
 
-/** @param {Problem[]} alike */
-function problem(alike) {
-  const [found] = alike;
-  const volumes = alike.flatMap((each) => each.volume ?? []).sort(byName);
-  const [kind, names] = volumes.length ? ["Volume", volumes] : ["Node", found.nodes];
-  const subject = names.length && `${kind}${names.length > 1 ? "s" : ""} ${names.join(", ")}`;
+/** The worst entries come first, so only lesser ones are folded away. @param {HTMLElement[]} entries */
+function list(entries) {
+  const more = entries.slice(PROBLEMS_SHOWN);
+  return [
+    h("ul", {}, entries.slice(0, PROBLEMS_SHOWN)),
+    more.length > 0 && h("details", {}, h("summary", {}, `${more.length} more`), h("ul", {}, more)),
+  ];
+}
+
+/** @param {Incident} _ */
+function incident({ cause, consequences }) {
+  const found = cause.problem;
+  const severity = consequences[0]?.problem.severity === "critical" ? "critical" : found.severity;
   const since = found.since_unix_s ? ` since ${date(found.since_unix_s * 1000)}` : "";
-  return h("li", {}, icon(found.severity), h("div", {},
-    h("p", {}, h("strong", {}, subject || "Cluster", ": "), found.text, "."),
-    h("p", {}, "Next step: ", prose(found.step), "."),
-    note(`${capitalized(found.severity)}${since}. Manual: /usr/share/doc/hactl/${found.runbook}`)));
+  const effects = consequences.map((each) => h("li", {}, sentence(each), nextStep(each)));
+  return h("li", {}, icon(severity), h("div", {},
+    sentence(cause),
+    effects.length > 0 && h("div.consequences", {}, list(effects)),
+    nextStep(cause),
+    note(`${capitalized(severity)}${since}. Manual: /usr/share/doc/hactl/${found.runbook}`)));
+}
+
+/** @param {Symptom} symptom */
+function sentence({ problem, volumes }) {
+  const [kind, names] = volumes.length ? ["Volume", [...volumes].sort(byName)] : ["Node", problem.nodes];
+  const subject = names.length && `${kind}${names.length > 1 ? "s" : ""} ${names.join(", ")}`;
+  return h("p", {}, h("strong", {}, subject || "Cluster", ": "), problem.text, ".");
+}
+
+/** @param {Symptom} symptom */
+function nextStep({ step }) {
+  return step !== "" && h("p", {}, "Next step: ", prose(step), ".");
 }

@@ -17,11 +17,27 @@ const PROTECTIONS = {
 const BACKUPS = { restic: "restic backup", offsite: "off-site copy" };
 const NOT_SERVED = "This is known only while the volume is served.";
 
+/**
+ * Returns the problems of one volume with their causes. A step that several volumes need names this one.
+ * @param {StatusSummary} summary @param {string} name
+ */
+function incidentsOf({ incidents, problems }, name) {
+  const concerns = (/** @type {Symptom} */ symptom) => symptom.volumes.includes(name);
+  const narrowed = (/** @type {Symptom} */ symptom) => {
+    const { code, text } = symptom.problem;
+    const problem = problems.find((each) => each.volume === name && each.code === code && each.text === text);
+    return problem ? { problem, volumes: [name], step: symptom.step && problem.step } : symptom;
+  };
+  return incidents
+    .filter(({ cause, consequences }) => [cause, ...consequences].some(concerns))
+    .map((each) => ({ cause: narrowed(each.cause), consequences: each.consequences.filter(concerns).map(narrowed) }));
+}
+
 /** @param {View} view @param {string} name */
 export function volumeView(view, name) {
   const { status } = view;
   const volume = status.volumes.find((each) => each.name === name);
-  const problems = problemList(status.summary.problems.filter((problem) => problem.volume === name));
+  const problems = problemList(incidentsOf(status.summary, name));
   if (!volume) return [problems, card(`Volume ${name}`, null, h("p", {}, "No node reports a volume with this name."))];
   const options = volume.ready.map((node) => ({ text: node, words: [node] }));
   const move = view.button("Move…", {

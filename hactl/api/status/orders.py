@@ -9,7 +9,7 @@ from hactl.cluster.members import ClusterFacts
 from hactl.cluster.problems import ClusterScene
 from hactl.config.directives import shutdown_of
 from hactl.config.reboot_order import REBOOT, RebootOrder
-from hactl.problems import Problem
+from hactl.problems import Harm, Problem
 from hactl.problems.kinds import WARNING, ProblemKind
 from hactl.protocol.status import maintenance_problem
 
@@ -19,6 +19,7 @@ MAINTENANCE = ProblemKind(
     "Maintenance mode is on.",
     "run `hactl maintenance off` when the work is done",
     "HactlMaintenance",
+    harm=Harm.NO_FAILOVER,
     planned=True,
 )
 REBOOTING = ProblemKind(

@@ -1,7 +1,7 @@
 """Runs the checks of all modules, and adds what they find to the status. Pure.
 
-`problem_details` has each problem once, with the names of its disks and with its next step. The lists of sentences
-have the problems as the checks found them, without the warnings.
+`problem_details` has each problem once, with the names of its disks, its next step and its cause. The lists of
+sentences have the problems as the checks found them, without the warnings.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ from dataclasses import replace
 from hactl.api.status.legs import name_legs
 from hactl.api.status.orders import MAINTENANCE, in_force
 from hactl.backup import problems as backup
-from hactl.cluster.problems import VOLUME_MOVING, ClusterScene, leadership, state_directories
+from hactl.cluster.problems import VOLUME_MOVING, ClusterScene, leadership, outdated_reports, state_directories
 from hactl.local_disks import problems as local_disks
 from hactl.notify import problems as notify
 from hactl.problems import Problem
+from hactl.problems.causes import with_causes
 from hactl.problems.kinds import kind_by_code
 from hactl.problems.merging import located, merged
 from hactl.protocol.status import ClusterStatus, VolumeStatus
@@ -25,7 +26,7 @@ from hactl.usage import problems as usage
 from hactl.volume.problems import Checks, VolumeScene, mirror, reported, service
 
 CHECKS = (
-    Checks(cluster=(leadership, state_directories, in_force)),
+    Checks(cluster=(leadership, outdated_reports, state_directories, in_force)),
     *(module.CHECKS for module in (mirror, service, reported, local_disks, usage, snapshots, backup, notify)),
 )
 LOCAL_CHECKS = tuple(check for checks in CHECKS for check in checks.local)
@@ -54,11 +55,12 @@ def with_problems(
     # Missing reports may explain all other problems of a volume, and would make their steps wrong.
     doubtful = {name for name, status in rows.items() if status.awaits_reports}
     certain = (each for each in (*found, *of_nodes) if each.volume not in doubtful or _is_doubt(each))
+    details = [_completed(each, scene, rows.get(each.volume or ""), names) for each in merged(certain)]
     return replace(
         scene.state,
         volumes=tuple(rows.values()),
         problems=tuple(_with_step(problem.sentence, problem) for problem in _listed(of_cluster)),
-        problem_details=tuple(_completed(each, scene, rows.get(each.volume or ""), names) for each in merged(certain)),
+        problem_details=with_causes(details),
     )
 
 

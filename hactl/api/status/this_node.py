@@ -8,13 +8,13 @@ from hactl.api.node_status import without_state
 from hactl.api.status.orders import excused
 from hactl.cluster.config_changes import progress
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.problems import STATE_DIRECTORY_FULL
+from hactl.cluster.problems import NODE_WITHOUT_STATE, STATE_DIRECTORY_FULL
 from hactl.cluster.witness import Witness
 from hactl.config.review import misspelled_volumes
 from hactl.local_disks.problems import unusable_devices
 from hactl.node import Node
 from hactl.notify.problems import NOTIFICATION_FAILED
-from hactl.problems import Problem
+from hactl.problems import Harm, Problem
 from hactl.problems.kinds import SEE_LOG, WARNING, ProblemKind
 from hactl.storage_checks.exerciser import Exerciser
 
@@ -39,13 +39,6 @@ EXERCISE_FAILED = ProblemKind(
     "repair that path or node; the next exercise tests it again",
     "HactlExerciseFailed",
 )
-NODE_WITHOUT_STATE = ProblemKind(
-    "node-without-state",
-    WARNING,
-    "A new or restored node waits for the others before it takes part.",
-    "start the nodes for which it waits",
-    "manual/maintenance.md#reinstall-or-restore-a-node",
-)
 WATCHDOG_FAILING = ProblemKind(
     "watchdog-failing",
     WARNING,
@@ -59,6 +52,7 @@ QUORUM_WITNESS_LOST = ProblemKind(
     "A node cannot read or claim the quorum witness.",
     "run `hactl witness show` on each node, and restore the paths to that LUN",
     "HactlWitnessLost",
+    harm=Harm.NO_FAILOVER,
 )
 
 

@@ -8,6 +8,7 @@ from enum import IntEnum
 
 from hactl.cli.client import harmless
 from hactl.problems import Problem, Severity, ranked
+from hactl.problems.incidents import Incident, Symptom, incidents
 from hactl.protocol.status import ClusterStatus, VolumeStatus
 
 _DOWN, _UNKNOWN = "volume-down", "volume-unknown"
@@ -28,20 +29,21 @@ class StatusSummary:
     severity: str
     text: str
     problems: tuple[Problem, ...]
+    incidents: tuple[Incident, ...]
 
 
 def fails_check(state: ClusterStatus, *, warnings: bool = False) -> bool:
     return any(warnings or problem.fails_check for problem in state.problem_details)
 
 
-def line(problem: Problem) -> str:
-    return harmless(f"{problem.sentence}; next: {problem.step}", keep="")
+def line(symptom: Symptom) -> str:
+    return harmless(symptom.full_sentence + (f"; next: {symptom.step}" if symptom.step else ""), keep="")
 
 
 def summary_of(state: ClusterStatus) -> StatusSummary:
-    found = tuple(ranked(state.problem_details))
+    found, causes = tuple(ranked(state.problem_details)), tuple(incidents(state.problem_details))
     down = list(dict.fromkeys(each.volume for each in found if each.code == _DOWN and each.volume))
-    count = f"{len(found)} problems need" if found[1:] else "1 problem needs"
+    count = f"{len(causes)} problems need" if causes[1:] else "1 problem needs"
     if not found:
         text = f"Nothing is wrong. {_served(state.volumes)}"
     elif not state.quorum:
@@ -54,7 +56,7 @@ def summary_of(state: ClusterStatus) -> StatusSummary:
         text = f"{count} attention. The state of some volumes is not known."
     else:
         text = f"{count} attention. {_served(state.volumes)}"
-    return StatusSummary(severity=found[0].severity if found else "ok", text=text, problems=found)
+    return StatusSummary(severity=found[0].severity if found else "ok", text=text, problems=found, incidents=causes)
 
 
 def _served(volumes: Sequence[VolumeStatus]) -> str:
@@ -66,13 +68,17 @@ def _served(volumes: Sequence[VolumeStatus]) -> str:
 
 def plugin_result(state: ClusterStatus) -> tuple[PluginState, list[str]]:
     """The first line sums the others up."""
-    found = summary_of(state).problems
+    found = incidents(state.problem_details)
     if not found:
         served = sum(volume.is_served for volume in state.volumes)
         return PluginState.OK, [f"nothing is wrong; {served} of {len(state.volumes)} volumes are served"]
-    summary = harmless(found[0].sentence, keep="") + (f" (and {len(found) - 1} more)" if found[1:] else "")
-    result = PluginState.CRITICAL if found[0].severity == Severity.CRITICAL else PluginState.WARNING
-    return result, [summary, *(f"{problem.severity}: {line(problem)}" for problem in found)]
+    summary = harmless(found[0].headline, keep="") + (f" (and {len(found) - 1} more)" if found[1:] else "")
+    result = PluginState.CRITICAL if found[0].worst.severity == Severity.CRITICAL else PluginState.WARNING
+    lines = [summary]
+    for incident in found:
+        lines.append(f"{incident.worst.severity}: {line(incident.cause)}")
+        lines += (f"- {line(consequence)}" for consequence in incident.consequences)
+    return result, lines
 
 
 def for_nagios(result: PluginState, lines: Sequence[str]) -> str:

@@ -21,10 +21,11 @@ from hactl.config.local_disks import is_local
 from hactl.config.settings import load
 from hactl.local_disks.commands.local import APPEAR_S
 from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus, MissingVolume
+from hactl.protocol.status import ClusterStatus, GetStatus, MissingVolume
 from hactl.protocol.volumes import GetStopState, RescanDisks, StopState
 from hactl.volume.offline.disks import NoDisksSeen
 from hactl.volume.offline.stopped import StoppedVolume
+from hactl.volume.problems.service import VOLUME_UNKNOWN
 
 NOT_SERVED = "it is stopped, so no client waits"
 FORGET_S = 15.0
@@ -123,6 +124,7 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
         if all(volume.name != name for volume in known) and stop_state(name).removed:
             unchanged(f"volume {name} is already removed")
         volume = named("volume", name, known)
+        _refuse_unknown(name, state)
         if may_relay() and (ready := stop_state(name).ready):
             _remove_on(ready[0], name, wipe=wipe, is_agreed=yes or planning)
         else:
@@ -156,6 +158,13 @@ def volume_remove(name: str, wipe: bool, yes: bool, planning: bool, config: Path
     click.echo(f"volume {name} is removed; {freed} can be reused")
     if luns.data:
         click.echo(f"{', '.join(luns.data.values())} has the data and no reservation: another server can mount it")
+
+
+def _refuse_unknown(name: str, state: ClusterStatus) -> None:
+    """Forgetting a volume also forgets its backup settings, and a node whose hactld is down may still serve it."""
+    doubts = (each for each in state.problem_details if (each.code, each.volume) == (VOLUME_UNKNOWN.code, name))
+    if doubt := next(doubts, None):
+        fail(f"{doubt.sentence}; {doubt.step}. Nothing was changed", Exit.REFUSED)
 
 
 def _remove_on(node: str, name: str, *, wipe: bool, is_agreed: bool) -> None:

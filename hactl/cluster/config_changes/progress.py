@@ -5,7 +5,7 @@ from __future__ import annotations
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import NewLinksReport
 from hactl.problems import Problem
-from hactl.problems.kinds import WARNING, ProblemKind
+from hactl.problems.kinds import WARNING, ProblemKind, SeenBy
 from hactl.protocol.status import ConfigProgress
 from nodewatch.config.cluster import ClusterConfig
 from nodewatch.config.links import links_of
@@ -88,6 +88,7 @@ CONFIG_CHANGING = ProblemKind(
     "keep all nodes running until the change has ended",
     "manual/nodes.md#how-a-change-proceeds",
     planned=True,
+    seen_by=SeenBy.ALL_NODES,
 )
 CONFIG_WRONG = ProblemKind(
     "config-wrong",
@@ -95,6 +96,7 @@ CONFIG_WRONG = ProblemKind(
     "The configuration of a node has a mistake, or differs from that of the others.",
     "run `hactl config check` on {node}, and compare hactl.toml on all nodes",
     "HactlNodeProblems",
+    seen_by=SeenBy.ALL_NODES,
 )
 
 

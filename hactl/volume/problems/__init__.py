@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
+from fencing.label import MemberState
 from hactl.cluster.messages import VolumeReport
 from hactl.cluster.problems import ClusterScene
 from hactl.problems import Problem
@@ -31,6 +32,10 @@ class VolumeScene:
         for node, report in sorted(facts.reports_of(name).items()):
             if facts.nodes[node].alive and (report.holding or name not in facts.contested):
                 yield node, report
+
+    def leg_hosts(self) -> set[str]:
+        """Returns the nodes whose local disks are legs of the volume."""
+        return {disk.node for disk in self.volume.disks if disk.node and disk.state != MemberState.WITNESS}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,20 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from fencing.label import MemberState
-from hactl.problems import Problem
-from hactl.problems.kinds import CRITICAL, WARNING, ProblemKind
+from hactl.cluster.problems import absence_among
+from hactl.problems import Harm, Problem
+from hactl.problems.kinds import CRITICAL, WARNING, ProblemKind, SeenBy
 from hactl.protocol.status import LEGS_DIFFER, ComparisonStatus, LegAction, VolumeStatus
 from hactl.volume.local import LocalVolume
 from hactl.volume.problems import Checks, VolumeScene
 
 _IN_ORDER = (MemberState.COMPLETE, MemberState.WITNESS)
+_WITH_DATA = (MemberState.COMPLETE, MemberState.STALE)
 _OWNERS_SHOWN = 5
 _ACTIONS: Mapping[str, tuple[str, str]] = {
     LegAction.KEPT: ("it is still in use", "check that disk"),
     LegAction.RETRYING: ("it was dropped, and is tried again automatically", "check that disk"),
     LegAction.EXCLUDED: (
         "it keeps failing, and stays out",
-        "replace it with `hactl volume replace-lun {0} NEW`, or repair it and run `hactl volume retry-leg {0}`",
+        "repair it and run `hactl volume retry-leg {0}`, or replace it with `hactl volume replace-lun {0} NEW`",
     ),
     LegAction.PROTECTED: (
         "other hosts or arrays were restored from a backup or snapshot, and this leg is left untouched",
@@ -27,7 +29,13 @@ _ACTIONS: Mapping[str, tuple[str, str]] = {
 }
 
 LEG_SICK = ProblemKind(
-    "leg-sick", WARNING, "A leg hangs, is slow, or has errors.", "check that disk", "HactlMirrorLegSick"
+    "leg-sick",
+    WARNING,
+    "A leg hangs, is slow, or has errors.",
+    "check that disk",
+    "HactlMirrorLegSick",
+    harm=Harm.LESS_REDUNDANCY,
+    seen_by=SeenBy.ALL_NODES,
 )
 LEGS_DIFFERENT = ProblemKind(
     "legs-differ",
@@ -35,6 +43,7 @@ LEGS_DIFFERENT = ProblemKind(
     "A comparison has found different data on the legs.",
     "run `hactl volume compare {volume}`, which names the suspect leg and the files",
     "HactlMirrorLegsDiffer",
+    harm=Harm.DAMAGE,
 )
 BLOCKS_UNREADABLE = ProblemKind(
     "blocks-unreadable",
@@ -42,6 +51,9 @@ BLOCKS_UNREADABLE = ProblemKind(
     "No leg can read some blocks.",
     "restore the affected files, and run `hactl volume zero-unreadable {volume}`",
     "manual/sick-disks.md#bad-sectors",
+    harm=Harm.DAMAGE,
+    hidden_by=("single-copy", "mirror-degraded"),
+    found_within_s=600,
 )
 
 
@@ -49,13 +61,22 @@ def sickness(scene: VolumeScene) -> Iterator[Problem]:
     volume = scene.volume
     for leg in volume.sick_legs:
         action, step = _ACTIONS.get(leg.action, (leg.action, ""))
-        yield LEG_SICK(f"leg {leg.wwid}: {leg.reason}; {action}", step.format(_arguments(volume, leg.wwid)))
+        cause = absence_among([leg.node or ""], scene.cluster.facts) if leg.action == LegAction.RETRYING else None
+        yield LEG_SICK(
+            f"leg {leg.wwid}: {leg.reason}; {action}", step.format(_arguments(volume, leg.wwid)), cause=cause
+        )
     if (found := volume.comparison) and (found.suspect or found.differing_bytes):
         yield _difference(volume, found)
     if owners := [block.owner for block in volume.unreadable]:
-        joined = "or" if volume.snapshot_schedule is None else "and"  # A pool keeps the blocks of deleted files.
-        step = f"delete or restore the affected files, {joined} run `hactl volume zero-unreadable {volume.name}`"
-        yield BLOCKS_UNREADABLE(f"no leg can read {_listed(owners)}", step)
+        yield BLOCKS_UNREADABLE(f"no leg can read {_listed(owners)}", _rescue(volume))
+
+
+def _rescue(volume: VolumeStatus) -> str:
+    """Returns the step for unreadable blocks."""
+    joined = "or" if volume.snapshot_schedule is None else "and"  # A pool keeps the blocks of deleted files.
+    step = f"restore or delete the affected files, {joined} run `hactl volume zero-unreadable {volume.name}`"
+    away = [disk.wwid for disk in volume.disks if disk.state in _WITH_DATA and disk.reachable is False]
+    return f"bring leg {away[0]} back, which may have these blocks; only if it is lost, {step}" if away else step
 
 
 def _arguments(volume: VolumeStatus, wwid: str) -> str:
@@ -101,8 +122,10 @@ MIRROR_DEGRADED = ProblemKind(
     "A leg or the mirror witness of a volume is missing, unreachable or out of date.",
     "check that disk and the paths to it; it is taken back when it answers",
     "HactlMirrorDegraded",
+    harm=Harm.LESS_REDUNDANCY,
     needs_nodes=True,
     is_effect=True,
+    hidden_by=("single-copy", "leg-sick"),
 )
 
 
@@ -114,11 +137,13 @@ def members(scene: VolumeScene) -> Iterator[Problem]:
         for wwid, state in report.mirror.items():
             if state in _IN_ORDER:
                 continue
+            cause = absence_among([volume.hosts.get(wwid, "")], scene.cluster.facts)
             if _state(state) == MemberState.WITNESS:
-                yield MIRROR_DEGRADED(f"the mirror witness on {wwid} does not answer", planned=is_excused(scene))
+                text = f"the mirror witness on {wwid} does not answer"
+                yield MIRROR_DEGRADED(text, planned=is_excused(scene), cause=cause)
             elif _state(state) == MemberState.COMPLETE or not (is_single or wwid in sick):
                 copy = f" ({report.copy})" if report.copy and _state(state) == MemberState.COPYING else ""
-                yield MIRROR_DEGRADED(f"leg {wwid} is {state}{copy}", planned=is_excused(scene))
+                yield MIRROR_DEGRADED(f"leg {wwid} is {state}{copy}", planned=is_excused(scene), cause=cause)
 
 
 def is_excused(scene: VolumeScene) -> bool:

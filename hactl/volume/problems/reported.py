@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from hactl.cluster.messages import VolumeReport
-from hactl.cluster.problems import VOLUME_MOVING
-from hactl.problems import Problem
-from hactl.problems.kinds import CRITICAL, SEE_VOLUME_LOG, WARNING, ProblemKind, kind_by_code
+from hactl.cluster.problems import VOLUME_MOVING, absence_among
+from hactl.problems import Harm, Problem
+from hactl.problems.kinds import CRITICAL, SEE_VOLUME_LOG, WARNING, ProblemKind, SeenBy, kind_by_code
 from hactl.volume.local import LocalVolume
 from hactl.volume.problems import Checks, VolumeScene
-from hactl.volume.steps.executor import repair_advice
 
 SERVICE_IMPAIRED = ProblemKind(
     "service-impaired",
@@ -19,13 +18,16 @@ SERVICE_IMPAIRED = ProblemKind(
     SEE_VOLUME_LOG,
     "manual/troubleshooting.md#client-problems",
     of_reporter=True,
+    seen_by=SeenBy.PRIMARY,
 )
 FILE_SYSTEM_ERRORS = ProblemKind(
     "file-system-errors",
     CRITICAL,
     "ext4 has recorded errors.",
-    "read the kernel log of the primary, and schedule `hactl volume check {volume}`",
+    "save the newest files, because a repair may lose damaged ones; then run `hactl volume stop {volume}`, "
+    "`hactl volume check {volume} --repair` and `hactl volume start {volume}` on {node}",
     "HactlFileSystemErrors",
+    harm=Harm.DAMAGE,
 )
 
 
@@ -35,8 +37,7 @@ def service(volume: LocalVolume) -> Iterator[Problem]:
     if text := "; ".join(filter(None, (volume.failure(), volume.services, *volume.failed_chores.values()))):
         yield SERVICE_IMPAIRED(text)
     if volume.usage and volume.usage.errors:
-        advice = repair_advice(volume.label.volume)
-        yield FILE_SYSTEM_ERRORS(f"the file system has recorded errors; to repair it, {advice}")
+        yield FILE_SYSTEM_ERRORS("the file system has recorded errors")
     if volume.runtime.just_resumed and volume.monitor.health.verdict.fault is None:
         yield VOLUME_MOVING("it has only just resumed after an interruption")
 
@@ -47,7 +48,10 @@ PATH_LOST = ProblemKind(
     "A node has lost a path to a disk.",
     "check that cable, switch and port, and `multipath -ll` on {node}",
     "HactlPathLost",
+    harm=Harm.LESS_REDUNDANCY,
     of_reporter=True,
+    shares_cause=True,
+    seen_by=SeenBy.ALL_NODES,
 )
 
 
@@ -61,8 +65,11 @@ def received(scene: VolumeScene) -> Iterator[Problem]:
     for node, report in scene.reports():
         for problem in report.problems:
             kind = kind_by_code(problem.code)
-            if kind is not PATH_LOST or not _lost_only_dead_hosts(scene, report):
+            if kind is not PATH_LOST:
                 yield kind(problem.text, problem.step, node=node if kind.of_reporter else "")
+            elif not _lost_only_dead_hosts(scene, report):
+                hosts = (scene.volume.hosts.get(wwid, "") for wwid in report.lost_paths_to)
+                yield kind(problem.text, problem.step, node=node, cause=absence_among(hosts, scene.cluster.facts))
 
 
 def _lost_only_dead_hosts(scene: VolumeScene, report: VolumeReport) -> bool:

@@ -5,14 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from fs.health.faults import ServiceFault
-from hactl.cluster.members import ClusterFacts, hears_nothing
+from hactl.cluster.members import hears_nothing
 from hactl.cluster.messages import ORDER_NONE, VolumeReport
-from hactl.cluster.problems import DAEMON_DOWN, NODE_NOT_READY, STATES_PAGE, VOLUME_MOVING, ClusterScene
+from hactl.cluster.problems import (
+    DAEMON_DOWN,
+    NO_LEADER,
+    NO_QUORUM,
+    NODE_NOT_READY,
+    REPORTS_OUTDATED,
+    STATES_PAGE,
+    VOLUME_MOVING,
+    ClusterScene,
+    absence_among,
+    obstacle_among,
+)
 from hactl.config.storage_orders import ordered_moves
-from hactl.problems import Problem
-from hactl.problems.kinds import CRITICAL, SEE_VOLUME_LOG, WARNING, ProblemKind
+from hactl.problems import Harm, Problem
+from hactl.problems.kinds import CRITICAL, SEE_VOLUME_LOG, WARNING, ProblemKind, SeenBy, kind_by_code
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.status import CLONES_REMEDY, VolumeState, VolumeStatus, Wanted, clones_problem
+from hactl.protocol.status import CLONES_REMEDY, VolumeState, Wanted, clones_problem
 from hactl.volume.changes.next_step import Await, settings_step
 from hactl.volume.problems import Checks, VolumeScene
 
@@ -26,6 +37,15 @@ _FAULT_STEPS: Mapping[str, str] = {
     ServiceFault.DISK_WAIT: "look for disk errors with `journalctl -k` on {node}",
 }
 
+VOLUME_CONTESTED = ProblemKind(
+    "volume-contested",
+    WARNING,
+    "Several volumes have the same name.",
+    "keep only one of them visible to the nodes",
+    "manual/disaster-recovery.md#import-a-copy",
+    harm=Harm.NO_FAILOVER,
+    seen_by=SeenBy.ALL_NODES,
+)
 VOLUME_DOWN = ProblemKind(
     "volume-down",
     CRITICAL,
@@ -34,6 +54,7 @@ VOLUME_DOWN = ProblemKind(
     "HactlVolumeDown",
     needs_nodes=True,
     absorbs=NODE_NOT_READY,
+    follows=(NO_QUORUM, VOLUME_CONTESTED, NODE_NOT_READY, NO_LEADER),
 )
 VOLUME_UNUSABLE = ProblemKind(
     "volume-unusable",
@@ -41,6 +62,8 @@ VOLUME_UNUSABLE = ProblemKind(
     "A fault on the primary keeps clients from using a volume.",
     SEE_VOLUME_LOG,
     "HactlVolumeUnusable",
+    follows=(NO_QUORUM,),
+    seen_by=SeenBy.PRIMARY,
 )
 VOLUME_UNKNOWN = ProblemKind(
     "volume-unknown",
@@ -48,23 +71,38 @@ VOLUME_UNKNOWN = ProblemKind(
     "This node lacks current reports about a volume.",
     "wait a few seconds; if this lasts, run `hactl node list`, and check the heartbeat links",
     STATES_PAGE,
-)
-VOLUME_CONTESTED = ProblemKind(
-    "volume-contested",
-    WARNING,
-    "Several volumes have the same name.",
-    "keep only one of them visible to the nodes",
-    "manual/disaster-recovery.md#import-a-copy",
+    harm=Harm.UNKNOWN,
+    follows=(NO_QUORUM, NO_LEADER),
+    shares_cause=True,
 )
 
 
 def missing_volumes(scene: ClusterScene) -> Iterator[Problem]:
-    for name in (volume.name for volume in scene.state.missing_volumes):
-        if scene.informed:
-            step = f"check the storage, or run `hactl volume remove {name}` if they are gone permanently"
-            yield VOLUME_DOWN("it was started, but no node reports its disks", step, volume=name)
+    """A node that has not reported may have the disks, and a running one may even serve them."""
+    facts, text = scene.facts, "it was started, but no node reports its disks"
+    if not (names := [volume.name for volume in scene.state.missing_volumes]):
+        return
+    silent, lost = _silent_node(scene), absence_among(facts.nodes, facts)
+    for name in names:
+        if silent or not scene.informed:
+            doubt = "its state is unknown, because not all nodes have reported yet"
+            yield VOLUME_UNKNOWN(doubt, _step_of(silent) if silent else "", volume=name, cause=silent)
+        elif lost:
+            yield VOLUME_DOWN(text, volume=name, cause=lost)
         else:
-            yield VOLUME_UNKNOWN("its state is unknown, because not all nodes have reported yet", volume=name)
+            step = f"check the storage; only if the disks are gone permanently, run `hactl volume remove {name}`"
+            yield VOLUME_DOWN(text, step, volume=name)
+
+
+def _silent_node(scene: ClusterScene) -> Problem | None:
+    """Returns the problem of a running node that has not reported all its disks."""
+    return absence_among((name for name, node in scene.facts.nodes.items() if node.alive), scene.facts)
+
+
+def _step_of(obstacle: Problem) -> str:
+    """Returns the step of a node's problem in words that also fit under the name of a volume."""
+    (node,) = obstacle.nodes
+    return f"for {node}, {obstacle.step}" if obstacle.step else kind_by_code(obstacle.code).step.format(node=node)
 
 
 def placement(scene: VolumeScene) -> Iterator[Problem]:
@@ -73,7 +111,8 @@ def placement(scene: VolumeScene) -> Iterator[Problem]:
     if rivals := facts.contested.get(volume.name):
         yield VOLUME_CONTESTED(rivals)
     if is_started and not server:
-        yield VOLUME_DOWN(scene.blocked or "no node serves it", _way_back(volume, facts))
+        cause = absence_among([volume.owner or "", *volume.hosts.values()], facts) or _idle_obstacle(scene)
+        yield VOLUME_DOWN(scene.blocked or "no node serves it", _way_back(scene), cause=cause)
     elif scene.blocked:
         yield VOLUME_MOVING(scene.blocked)
     if not server or held is None:
@@ -83,23 +122,42 @@ def placement(scene: VolumeScene) -> Iterator[Problem]:
         yield VOLUME_MOVING(f"its failover or move is not complete: it is in the phase {held.phase} on {server}")
     if (daemon := facts.nodes[server].daemon) != "ok":
         text = f"its health is unknown, because hactld on {server} is {daemon}"
-        yield VOLUME_UNKNOWN(text, DAEMON_DOWN.step.format(node=server))
+        yield VOLUME_UNKNOWN(text, DAEMON_DOWN.step.format(node=server), cause=obstacle_among([server], facts))
     if held.lost_the_disk(held.order) and not volume.ready:
         text = "no node reaches its storage, so it stays where it is and resumes when the storage returns"
-        yield VOLUME_UNUSABLE(text, _way_back(volume, facts) or "if a LUN is lost permanently, see docs/manual/luns.md")
+        step = _way_back(scene) or "if a LUN is lost permanently, see docs/manual/luns.md"
+        yield VOLUME_UNUSABLE(text, step, cause=absence_among(volume.hosts.values(), facts))
 
 
-def _way_back(volume: VolumeStatus, facts: ClusterFacts) -> str:
-    """Returns the commands without which a volume that has lost disks may stay down."""
-    steps = []
-    dead = sorted(node for node in set(volume.hosts.values()) if node in facts.nodes and not facts.nodes[node].alive)
-    if dead and volume.state in (VolumeState.DOWN, VolumeState.SUSPENDED):
-        reinstall = f"after a new installation, run `hactl node reinstall {' '.join(dead)}`"
-        steps.append(f"start {' and '.join(dead)}; {reinstall}")
+def _idle_obstacle(scene: VolumeScene) -> Problem | None:
+    """Returns why a running node that could otherwise serve the volume does not, such as a drain."""
+    volume, facts = scene.volume, scene.cluster.facts
+    able = (name for name in facts.nodes if volume.is_meant_for(name) or name in volume.data_on)
+    return None if volume.ready else obstacle_among((name for name in able if facts.nodes[name].alive), facts)
+
+
+def _way_back(scene: VolumeScene) -> str:
+    """Returns the commands without which a volume may stay down.
+
+    A recovery can lose data. It is therefore the last step, and none at all while a running node is kept from serving,
+    another volume has the name, or the cluster has no leader."""
+    volume, state, facts = scene.volume, scene.cluster.state, scene.cluster.facts
+    if volume.ready or volume.state not in (VolumeState.DOWN, VolumeState.SUSPENDED):
+        return ""
+    is_down, steps = volume.state == VolumeState.DOWN, []
+    dead = [name for name, node in sorted(facts.nodes.items()) if not node.alive]
+    hosts = [name for name in dead if name in volume.hosts.values()]
+    if needed := [name for name in dead if name in hosts or (is_down and volume.is_meant_for(name))]:
+        steps.append(f"start {' and '.join(needed)}")
+    if hosts:
+        steps.append(f"after a new installation, run `hactl node reinstall {' '.join(hosts)}`")
     seeing = sorted(node for node, report in facts.working() if report and node in volume.devices)
-    if seeing and volume.state == VolumeState.DOWN:
-        steps.append(f"if it does not return automatically, run `hactl volume recover {volume.name}` on {seeing[0]}")
-    return "" if volume.ready else "; ".join(steps)
+    if is_down and (obstacle := _idle_obstacle(scene)):
+        steps.append(_step_of(obstacle))
+    elif is_down and seeing and state.quorum and state.leader and volume.name not in facts.contested:
+        when = "only if that is impossible or does not help" if steps else "if it does not return automatically"
+        steps.append(f"{when}, run `hactl volume recover {volume.name}` on {seeing[0]}")
+    return "; ".join(steps)
 
 
 CLIENTS_CLONED = ProblemKind(
@@ -108,6 +166,7 @@ CLIENTS_CLONED = ProblemKind(
     "Several hosts use one NFS client identity, and destroy each other's locks.",
     CLONES_REMEDY,
     "manual/clients.md#cloned-clients",
+    found_within_s=600,
 )
 CLIENTS_AWAITED = ProblemKind(
     "clients-awaited",
@@ -137,8 +196,11 @@ NO_BACKUP_NODE = ProblemKind(
     "No other node could take a volume over, or only one in the same failure domain.",
     _EXPLAIN,
     "HactlNoBackup",
+    harm=Harm.NO_FAILOVER,
     needs_nodes=True,
     is_effect=True,
+    follows=(NO_QUORUM, VOLUME_CONTESTED, NODE_NOT_READY, NO_LEADER, VOLUME_MOVING),
+    hidden_by=("single-copy",),
 )
 
 
@@ -150,7 +212,8 @@ def backup_nodes(scene: VolumeScene) -> Iterator[Problem]:
     # An excused host that sees no disk yet is not among `others`.
     planned = cluster.excuses(others or [host for host in volume.hosts.values() if host in cluster.excused])
     if volume.server and not volume.ready:
-        yield NO_BACKUP_NODE("no other node could take it now", planned=planned)
+        cause = obstacle_among(others, cluster.facts) or absence_among(scene.leg_hosts(), cluster.facts)
+        yield NO_BACKUP_NODE("no other node could take it now", planned=planned, cause=cause)
     elif volume.server and (domain := cluster.facts.shared_domain(volume.server, volume.ready[0])):
         text = f"{volume.server} and its backup node {volume.ready[0]} are in the same failure domain: {domain}"
         yield NO_BACKUP_NODE(text, planned=planned)
@@ -171,6 +234,9 @@ CLIENT_LINK_DOUBTFUL = ProblemKind(
     "One of the nodes may be cut off from the clients.",
     "check the interface, cable and VLAN of the client network on each node",
     "manual/monitoring.md#the-link-test",
+    harm=Harm.LESS_REDUNDANCY,
+    shares_cause=True,
+    seen_by=SeenBy.ALL_NODES,
 )
 
 
@@ -190,11 +256,12 @@ def nodes(scene: VolumeScene) -> Iterator[Problem]:
 
 def _reason(scene: VolumeScene, node: str, report: VolumeReport, *, halted: bool) -> Problem:
     volume, text = scene.volume, report.why or report.phase
+    lost_disks = None if volume.is_served else absence_among(volume.hosts.values(), scene.cluster.facts)
     if node != volume.server:
-        return NODE_NOT_READY(text, node=node)
+        return NODE_NOT_READY(text, node=node, cause=lost_disks)
     if halted or report.fault:
         step = _FAULT_STEPS.get(report.fault, "").format(node=node, volume=volume.name)
-        return VOLUME_UNUSABLE(text, _way_back(volume, scene.cluster.facts) or step, node=node)
+        return VOLUME_UNUSABLE(text, _way_back(scene) or step, node=node, cause=lost_disks if halted else None)
     return VOLUME_MOVING(text, node=node)
 
 
@@ -219,16 +286,19 @@ def doubts(scene: VolumeScene) -> Iterator[Problem]:
     """Yields what follows from the reports and views that this node has missed."""
     volume, server, cluster, view = scene.volume, scene.volume.server, scene.cluster, scene.cluster.view
     lack = f"{view.me} lacks current reports of other nodes"
+    outdated = REPORTS_OUTDATED("", node=server or "")
     if server and (server in cluster.catching_up or view.nodes[server].messages_delayed):
-        yield VOLUME_UNKNOWN(f"its state may be outdated, because reports of {server} were missed")
+        yield VOLUME_UNKNOWN(f"its state may be outdated, because reports of {server} were missed", cause=outdated)
     if server and hears_nothing(view.nodes[server]):
-        yield VOLUME_UNKNOWN(f"its state may be outdated, because {server} receives no heartbeats from {view.me}")
+        text = f"its state may be outdated, because {server} receives no heartbeats from {view.me}"
+        yield VOLUME_UNKNOWN(text, cause=outdated)
     if not cluster.view_is_current:
-        yield VOLUME_UNKNOWN(f"its state is unknown, because {view.me} has no current view of the cluster")
+        text = f"its state is unknown, because {view.me} has no current view of the cluster"
+        yield VOLUME_UNKNOWN(text, cause=DAEMON_DOWN("", node=view.me))
     if volume.wanted == Wanted.STOPPED and not (cluster.informed and view.quorum and view.leader):
-        yield VOLUME_UNKNOWN(f"it may have been started, because {lack}")
+        yield VOLUME_UNKNOWN(f"it may have been started, because {lack}", cause=_silent_node(cluster))
     if volume.awaits_reports:
-        yield VOLUME_UNKNOWN(f"it may be served, because {lack}")
+        yield VOLUME_UNKNOWN(f"it may be served, because {lack}", cause=_silent_node(cluster))
 
 
 CHECKS = Checks(cluster=(missing_volumes,), volume=(placement, clients, backup_nodes, nodes, changes, doubts))

@@ -10,11 +10,15 @@ import pytest
 
 from fs.model import Usage
 from fs.mount.snapshots import PoolUsage
-from hactl.cluster.messages import PoolReport
+from hactl.cli import render
+from hactl.cli.show.problems import summary_of
+from hactl.cluster.messages import MirrorReport, PoolReport
 from hactl.config.directives import Directive, drain_of
+from hactl.config.local_disks import DISK_SUBJECT
 from hactl.config.orders import orders_in_force
 from hactl.problems.kinds import CATALOGUE
 from hactl.problems.merging import Onsets
+from hactl.protocol.codec import encode
 from hactl.usage.problems import shortage
 from hactl.volume.health.space import space_of
 from tests.hactl.api.examples import reported, typed_status
@@ -77,9 +81,80 @@ def test_a_server_without_power_is_one_problem_of_the_node_and_one_of_the_volume
     state = mirrored(("complete", "stale, unreachable", "witness"), {"n2": gone()})
     assert found(state) == [
         ("node-unreachable", "node n2: unreachable", CATALOGUE["node-unreachable"].step),
-        ("single-copy", "volume v1: no other node could take it now, and its data is only on n1", "bring n2 back"),
+        ("single-copy", "volume v1: its data is only on n1, and no other node could take it now", "bring n2 back"),
     ]
     assert not any(each.planned for each in state.problem_details)
+    assert [each.cause for each in state.problem_details] == [None, "node-unreachable - n2"]
+
+
+def test_a_dead_server_with_sixteen_mirrors_is_one_problem_whose_worst_consequence_comes_first():
+    """n2 has a leg of every second volume, and the mirror witness of the others."""
+    names, directives, served = [f"v{number}" for number in range(1, 17)], {}, {}
+    for number, name in enumerate(names):
+        hosts = (1, 2, 3) if number % 2 else (1, 3, 2)
+        wwids = [f"{wwid[:-2]}{number:x}{host}" for wwid, host in zip((A, B, W), hosts, strict=True)]
+        directives |= {
+            DISK_SUBJECT + wwid: [*DIRECTIVES.values()][host - 1] for wwid, host in zip(wwids, hosts, strict=True)
+        }
+        states = ("stale, unreachable", "witness") if number % 2 else ("complete", "witness, unreachable")
+        mirror = dict(zip(wwids, ("complete", *states), strict=True))
+        members = {wwid: state.partition(",")[0] for wwid, state in mirror.items()}
+        served[name] = volume("serving", uuid=name, device="d", mirror=mirror, members=members)
+    backups = {name: volume(uuid=name, device="d") for name in names[::2]}
+    n1, n3 = (replace(node(), report=replace(node().report, volumes=volumes)) for volumes in (served, backups))
+    state = typed_status(orders=orders_in_force(directives, NUMBERS, 0), n1=n1, n2=gone(), n3=n3)
+    assert len(state.problem_details) == 17
+    assert summary_of(state).text == "1 problem needs attention. 16 of 16 volumes are served."
+    assert render.status(state).partition("Wrong:\n")[2].splitlines() == [
+        f"  node n2: unreachable; next: {CATALOGUE['node-unreachable'].step}",
+        f"    volumes {', '.join(sorted(names[1::2]))}: its data is only on n1, and no other node could take it now",
+        f"    volumes {', '.join(sorted(names[::2]))}: the mirror witness on n2 does not answer",
+    ]
+
+
+def test_a_fault_of_a_running_node_is_not_blamed_on_the_lost_host_of_the_mirror_witness():
+    unready = node(volume(ready=False, why="no carrier", device="d"))
+    state = mirrored(("complete", "complete", "witness, unreachable"), {"n2": unready, "n3": gone()})
+    causes = {each.code: each.cause for each in state.problem_details}
+    assert (causes["node-not-ready"], causes["no-backup-node"]) == (None, "node-not-ready v1 n2")
+
+
+def without_volumes(**fields):
+    return replace(node(**fields), report=replace(node().report, volumes={}))
+
+
+@pytest.mark.parametrize(
+    ("n1", "n2", "code", "step"),
+    [
+        (replace(node(daemon="absent"), report=None), gone(), "volume-unknown", "`systemctl restart hactld`"),
+        (without_volumes(daemon="hung"), without_volumes(), "volume-unknown", "`systemctl restart hactld`"),
+        (without_volumes(), replace(gone(), report=None), "volume-down", "bring n2 back"),
+        (without_volumes(), without_volumes(), "volume-down", "`hactl volume remove v9`"),
+    ],
+)
+def test_the_removal_of_a_missing_volume_is_proposed_only_when_all_nodes_have_looked_for_it(n1, n2, code, step):
+    state = typed_status(missing={"v9": "uuid"}, leader="n3", n1=n1, n2=n2, n3=without_volumes())
+    [problem] = (each for each in state.problem_details if each.volume == "v9")
+    assert problem.code == code and step in problem.step
+    assert ("remove" in str(encode(state))) == ("remove" in step)
+
+
+@pytest.mark.parametrize(
+    "situation",
+    [{"leader": None}, {"contested": {"v1": "2 volumes have this name"}}, {"n3": node(daemon="absent")}],
+    ids=["no leader", "contested", "no hactld"],
+)
+def test_no_recovery_is_proposed_while_something_harmless_may_bring_the_volume_back(situation):
+    nodes = dict.fromkeys(NUMBERS, node(volume(ready=False, why="no disk", device="d")))
+    assert "recover" in str(found(typed_status(**nodes)))
+    assert "recover" not in str(found(typed_status(**nodes | situation)))
+
+
+def test_a_leg_that_is_away_is_brought_back_before_unreadable_blocks_are_given_up():
+    legs = MirrorReport(unreadable={"4096": "/export/a"})
+    for other, start in (("stale, unreachable", "bring leg n2 back"), ("copying", "restore or delete")):
+        [step] = (step for code, _, step in found(mirrored(("complete", other, "witness"), legs=legs)) if "bl" in code)
+        assert step.startswith(start)
 
 
 def test_the_absence_of_a_drained_node_is_planned_but_the_failure_of_another_is_not():
@@ -104,7 +179,7 @@ def test_an_outage_absorbs_its_only_cause_and_gets_its_remedy():
     assert found(typed_status(n1=unready, n2=unready, n3=gone()))[1] == (
         "volume-down",
         "volume v1: no node serves it; n1, n2: its label is unreadable",
-        "if it does not return automatically, run `hactl volume recover v1` on n1",
+        "start n3; only if that is impossible or does not help, run `hactl volume recover v1` on n1",
     )
 
 

@@ -185,7 +185,7 @@ def test_an_outage_is_doubted_until_the_other_nodes_have_reported():
 
 def test_a_node_that_an_administrator_fenced_is_named_whether_it_is_on_or_off() -> None:
     fenced = "an administrator fenced it, so it serves nothing until `hactl unfence n3`"
-    step = "find out why it was fenced, before you switch it on"
+    step = "find out why it was fenced; then run `hactl unfence n3`, and switch it on"
     for member, reasons in ((node(revoked=True), (fenced,)), (gone(), ("unreachable", f"{fenced}; {step}"))):
         state = typed_status(orders=Orders(fenced=frozenset({"n3"})), **{**SERVED, "n3": member})
         assert [(row.excluded, row.reasons) for row in state.nodes] == [(False, ()), (False, ()), (True, reasons)]

@@ -38,12 +38,18 @@ def verdicts(checks: list[StatusCheck], stall_s: float = 20, *faults: tuple[str,
     return [str(reason.verdict) for reason in judged(checks, stall_s, *faults)]
 
 
+def test_a_volume_may_be_named_with_others_below_their_cause() -> None:
+    named = (5, f"{TABLE}Wrong:\n  node n3: unreachable\n    volumes v0, v1, v2: no node serves it")
+    assert verdicts(answers("n1", named, 3, 19)) == []
+
+
 @pytest.mark.parametrize(
     "answer",
     [
         FINE,
         (5, f"{TABLE}Wrong:\n  node n3: unreachable"),
         (5, f"{TABLE}Wrong:\n  volume v10: down"),
+        (5, f"{TABLE}Wrong:\n  volumes v10, av1: down"),
         (0, NAMED[1]),
         (1, "Traceback (most recent call last):"),
     ],

@@ -107,9 +107,9 @@ class Advice:
         """It also applies if files fill the volume. It is empty if deleting some of them would help at once."""
         grow, command = f"enlarge its disks and run `hactl volume grow {self.volume}`", "hactl volume snapshot"
         if self.history_warning():
-            return f"{grow}, or accept the shorter history with `{command} schedule {self.volume}`"
+            return f"{grow}, or accept the shorter history with `{command} schedule {self.volume} PERIOD=NUMBER...`"
         if self._lacks_metadata and not self.refusing:
-            return f"keep fewer snapshots with `{command} schedule {self.volume}`"
+            return f"keep fewer snapshots with `{command} schedule {self.volume} PERIOD=NUMBER...`"
         if not self.space.protects:
             return f"{grow}, or keep them with `{command} protect {self.volume} --adaptive`" if self.warning() else ""
         if self.protect_days > 0 and (self._days_do_not_fit or self.problem() or self.is_short):
