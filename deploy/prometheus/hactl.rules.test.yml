@@ -367,6 +367,8 @@ tests:
     input_series:
       - {series: 'hactl_volume_snapshot_evicted_seconds{volume="v1", instance="n1"}', values: "-86396+0x4"}
       - {series: 'hactl_volume_backup_success_seconds{volume="v1", kind="restic", instance="n1"}', values: "-172796+0x4"}
+      - {series: 'hactl_volume_backup_success_seconds{volume="weekly", kind="restic", instance="n1"}', values: "-172796+0x4"}
+      - {series: 'hactl_volume_backup_limit_seconds{volume="weekly", kind="restic", instance="n1"}', values: "691200x4"}
     alert_rule_test:
       - eval_time: 0s
         alertname: HactlSnapshotsEvicted

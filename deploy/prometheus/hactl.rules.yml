@@ -159,7 +159,7 @@ groups:
           action: "Find out which client changes so much data. Then grow the volume, or keep fewer snapshots."
       - alert: HactlBackupOld
         # `make reference` generates this condition.
-        expr: time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds) > 172800
+        expr: time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds) > 172800 unless time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds) <= max by (cluster, volume, kind) (hactl_volume_backup_limit_seconds)
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.kind }} backup of volume {{ $labels.volume }} has not succeeded for two days"

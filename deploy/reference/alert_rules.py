@@ -14,6 +14,7 @@ from hactl.volume.problems.reported import FILE_SYSTEM_ERRORS
 
 PATH = "deploy/prometheus/hactl.rules.yml"
 MARK = "# `make reference` generates this condition."
+_BACKUP_AGE = "time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds)"
 
 
 def _present(kind: ProblemKind, labels: str = "cluster, volume") -> dict[str, str]:
@@ -34,7 +35,8 @@ CONDITIONS = {
         f"time() - max by (cluster, volume) (hactl_volume_snapshot_evicted_seconds) < {snapshots.DAY_S}"
     ),
     backup.BACKUP_OLD.page: (
-        f"time() - max by (cluster, volume, kind) (hactl_volume_backup_success_seconds) > {backup.OLD_S}"
+        f"{_BACKUP_AGE} > {backup.OLD_S}"
+        f" unless {_BACKUP_AGE} <= max by (cluster, volume, kind) (hactl_volume_backup_limit_seconds)"
     ),
 }
 

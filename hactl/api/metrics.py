@@ -160,6 +160,9 @@ def _snapshots(volumes: Sequence[VolumeStatus]) -> Iterator[Metric]:
     times = [([volume.name, kind], unix_s) for volume in volumes for kind, unix_s in volume.backups.items()]
     text = "When a backup or an off-site copy last succeeded, in Unix time; 0 if it has only failed"
     yield gauges("hactl_volume_backup_success_seconds", text, ["volume", "kind"], times)
+    limits = [([volume.name, kind], age_s) for volume in volumes for kind, age_s in volume.backup_limits_s.items()]
+    text = "Age at which the last success of a backup or an off-site copy is too old"
+    yield gauges("hactl_volume_backup_limit_seconds", text, ["volume", "kind"], limits)
 
 
 def _by_volume(name: str, text: str, parts: Mapping[str, T], value: Callable[[T], float | None]) -> Metric:

@@ -22,13 +22,17 @@ class Damaged(HaError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
+class SourceSnapshot:
     """`files` is the root of the mounted snapshot. Its entries `.hactl-*` are not copied."""
 
     name: str
     files: Path
     description: bytes
     """The exports and settings of the volume, which each copy stores beside the files."""
+    exports: bytes = b""
+    """The output of `hactl export list`, which the recipes of release 0.5.0 import."""
+    lineage: str | None = None
+    """It changes when the volume is restored or recovered. With None, no file may be taken for unchanged."""
     refusal: str | None = None
     """Why no new snapshot was created. This is then an earlier one."""
 
@@ -46,7 +50,7 @@ class Destination(Protocol):
 
     def open(self) -> None: ...
 
-    def copy(self, snapshot: Snapshot) -> Copied:
+    def copy(self, snapshot: SourceSnapshot) -> Copied:
         """Saves every file that can be read. An incomplete copy is marked, and never displaces a complete one."""
 
     def make_room(self) -> bool:

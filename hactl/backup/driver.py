@@ -6,19 +6,22 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from hactl.api.directives import store_settings
-from hactl.backup.problems import BACKUP_FAILED
-from hactl.backup.progress import SRV, BackupMarkers, RunRecord
+from hactl.backup.progress import RunRecord
 from hactl.backup.requests import (
     BACKUP_SUBJECT,
+    CANCEL,
     FORGET,
     KINDS,
     START,
+    START_WITH_CHECK,
     BackupRun,
     GetBackupSettings,
+    GetLineage,
     ManageBackup,
     SetBackup,
+    VolumeLineage,
 )
-from hactl.backup.schedule import BackupSchedule, latest_run
+from hactl.backup.schedule import BackupSchedule
 from hactl.backup.settings import BackupSettings
 from hactl.errors import RequestRefused
 from hactl.feature import Feature
@@ -28,7 +31,6 @@ from hactl.protocol.handling import handler
 from hactl.protocol.nodes import DirectiveIssued
 from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume
-from hactl.volume.upkeep.step import step
 
 
 def backup_of(uuid: str, kind: str) -> str:
@@ -48,7 +50,7 @@ class BackupDriver(Feature):
 
     def __post_init__(self) -> None:
         context = self.node.volumes.node
-        context.checks = (*context.checks, self._failures)
+        context.checks = (*context.checks, self._problems)
 
     def subjects_of(self, volume_uuid: str) -> Iterable[str]:
         return [backup_of(volume_uuid, kind) for kind in KINDS]
@@ -83,34 +85,38 @@ class BackupDriver(Feature):
         volume = self.node.volumes.served(request.volume)
         if request.kind not in KINDS:
             raise RequestRefused("that kind of backup is unknown")
-        record, markers = RunRecord(request.volume, request.kind), BackupMarkers(SRV / request.volume, request.kind)
-        run = await latest_run(record)
-        if request.action == START and run.ident == request.after and not run.running:
-            await self.systemctl("start", record.unit)
-        elif request.action == FORGET:
-            await self._end(record)
-            await step(volume, lambda _: markers.remove_all())
-        return run
+        schedule = self._schedule(volume, request.kind)
+        if request.action == FORGET:
+            return await schedule.forget()
+        if request.action == CANCEL:
+            await schedule.cancel(request.after)
+        elif request.action in (START, START_WITH_CHECK):
+            await schedule.order(request.after, check=request.action == START_WITH_CHECK)
+        return await schedule.shown()
+
+    @handler
+    async def lineage(self, request: GetLineage) -> VolumeLineage:
+        label = self.node.volumes.served(request.volume).label
+        return VolumeLineage(lineage=f"{label.volume_uuid} {label.handle_generation}")
 
     def before_report(self) -> None:
         self._end_departed()
         self._schedules = {key: each for key, each in self._schedules.items() if not each.volume.dropped}
         for volume in self.node.volumes.seen.values():
             for kind in KINDS if volume.runtime.machine.holding else ():
-                self._resume(volume, kind)
+                self._schedule(volume, kind).job.resume()
 
-    def _resume(self, volume: LocalVolume, kind: str) -> None:
+    def _schedule(self, volume: LocalVolume, kind: str) -> BackupSchedule:
         subject = backup_of(uuid := volume.label.volume_uuid, kind)
         if (uuid, kind) not in self._schedules:
             schedule = BackupSchedule(volume, kind, lambda: self.node.directives[subject], self.systemctl)
             self._schedules[uuid, kind] = schedule
-        self._schedules[uuid, kind].job.resume()
+        return self._schedules[uuid, kind]
 
-    def _failures(self, volume: LocalVolume) -> Iterator[Problem]:
-        found = ((kind, self._schedules.get((volume.label.volume_uuid, kind))) for kind in sorted(KINDS))
-        texts = [f"its {kind} backup {each.attempts.failure}" for kind, each in found if each and each.attempts.failure]
-        if volume.served and texts:
-            yield BACKUP_FAILED("; ".join(texts))
+    def _problems(self, volume: LocalVolume) -> Iterator[Problem]:
+        for kind in KINDS:
+            if schedule := self._schedules.get((volume.label.volume_uuid, kind)):
+                yield from schedule.problems()
 
     def _end_departed(self) -> None:
         """The mount of a run would keep the volume's disks in use. A run keeps the name that it began with."""
@@ -124,11 +130,8 @@ class BackupDriver(Feature):
     async def _end_all(self, name: str) -> None:
         with self.node.background.attempt("ending the backups of a volume that leaves"):
             for kind in KINDS:
-                await self._end(RunRecord(name, kind))
-
-    async def _end(self, record: RunRecord) -> None:
-        if record.read().running:
-            await self.systemctl("stop", record.unit)
+                if (record := RunRecord(name, kind)).read().running:
+                    await self.systemctl("stop", record.unit)
 
 
 def _has_departed(volume: LocalVolume) -> bool:

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from fs.mount.snapshots import is_name, made_unix_s
+from hactl.backup.destination import Copied, SourceSnapshot
 from hactl.backup.programs import BackupPrograms, ProgramFailed
 from hactl.backup.settings import SshHost
 from hactl.errors import Exit, HaError
@@ -56,7 +57,6 @@ class SecondSite:
     programs: BackupPrograms
     volume: str
     home: str
-    exports: bytes
     _host: SshHost = field(init=False)
     _token: str = field(default_factory=lambda: uuid.uuid4().hex)
 
@@ -72,6 +72,12 @@ class SecondSite:
                 refusals.append(f"{host.name}: {error}")
         hint = "If a crash there left .hactl-complete, and that copy is not in use, give this file the former name"
         raise HaError(f"no host of the second site accepts the copy. {'; '.join(refusals)}. {hint}")
+
+    def make_room(self) -> bool:
+        return False
+
+    def check(self, turn: int | None) -> None:
+        """Each copy compares all checksums."""
 
     def _command(self, script: str, turn: str = _OWN_TURN) -> str:
         values = {"home": shlex.quote(self.home), "accepts": f".hactl-accepts-{self.volume}", "token": self._token}
@@ -123,9 +129,10 @@ def _status(files: Path, name: bytes) -> os.stat_result | None:
 class VolumeSite(SecondSite):
     """The volume is changed in place, so that its snapshots share the unchanged blocks of large files."""
 
-    def copy(self, files: Path, name: str) -> None:
+    def copy(self, snapshot: SourceSnapshot) -> Copied:
+        files = snapshot.files
         self._protect_newest(release=False)  # The run before may have ended before its hold.
-        self._run("cat >.hactl-exports", given=self.exports)
+        self._run("cat >.hactl-exports", given=snapshot.exports)
         self._separate_links(files, ".")
         self._rsync(files, ".", *_TREE, "--checksum", "--inplace")
         # With both --sparse and --inplace, rsync 3.2.7 can leave old data where a file now has zeros.
@@ -135,8 +142,9 @@ class VolumeSite(SecondSite):
         # The snapshot lacks the file that accepts copies, so nothing overwrites a restored one.
         hide = "mv $accepts .hactl-complete; trap 'mv .hactl-complete $accepts' EXIT"
         self._run(f"{hide}; {self._hactl('create', '--keep', str(self.programs.settings.target_keep))}")
+        return Copied()
 
-    def maintain(self) -> str:
+    def prune(self) -> str:
         """Returns a warning, or ""."""
         return self._protect_newest(release=True)
 
@@ -173,13 +181,13 @@ class DirectorySite(SecondSite):
 
     _WORK = ".hactl-incomplete"
 
-    def copy(self, files: Path, name: str) -> None:
-        work = self._WORK
+    def copy(self, snapshot: SourceSnapshot) -> Copied:
+        files, name, work = snapshot.files, snapshot.name, self._WORK
         # An interrupted run has left links into complete copies, whose attributes rsync would change.
         prepare = f"mkdir -p {work}; find {work} ! -type d -links +1 -print0 >.hactl-linked"
         prepare += f"; xargs -0r rm -- <.hactl-linked; rm .hactl-linked; cat >{work}/.hactl-exports"
         # Debian's rsync 3.2.7 cannot read the files of a --link-dest that is a relative path, and may not report that.
-        latest = os.fsdecode(self._run(f"{prepare}; [ ! -d latest ] || realpath latest", given=self.exports))[:-1]
+        latest = os.fsdecode(self._run(f"{prepare}; [ ! -d latest ] || realpath latest", given=snapshot.exports))[:-1]
         if has_earlier := is_name(Path(latest).name):
             self._keep_holes(files, Path(latest).name)
         self._rsync(files, work, *_TREE, "--checksum", "--partial", *[f"--link-dest={latest}"] * has_earlier)
@@ -188,6 +196,7 @@ class DirectorySite(SecondSite):
         self._read_back(files, work)
         publish = f"mv -T {work} {name}; ln -sfT {name} .hactl-latest; mv -T .hactl-latest latest"
         self._run(f"sync -f .; {publish}; sync -f .")
+        return Copied()
 
     def _keep_holes(self, files: Path, latest: str) -> None:
         """If only the attributes of a file have changed, rsync copies it from `latest` and fills its holes. It does not
@@ -201,10 +210,16 @@ class DirectorySite(SecondSite):
             copy = f"rsync --sparse --force --from0 --files-from=- {latest}/ {self._WORK}/"
             self._run(copy, given=b"\0".join(changed))
 
-    def maintain(self) -> str:
+    def prune(self) -> str:
         """A copy loses its name before its files, so every directory that has a date is complete."""
         latest, *names = self._run("readlink latest; ls").decode(errors="replace").splitlines()
         older = sorted(filter(is_name, set(names) - {latest}), reverse=True)
         for name in older[self.programs.settings.target_keep - 1 :]:
             self._run(f"rm -rf .hactl-old; mv -T {name} .hactl-old; sync .; rm -rf .hactl-old")
         return ""
+
+
+def second_site(programs: BackupPrograms, volume: str) -> DirectorySite | VolumeSite:
+    settings = programs.settings
+    site = DirectorySite if settings.directory else VolumeSite
+    return site(programs=programs, volume=volume, home=settings.directory or f"/srv/{settings.target_volume or volume}")

@@ -92,7 +92,7 @@ class DestinationProbe:
             return False
 
         try:
-            return _Outcome(0, self._programs.run(argv, given=given.encode(), capture=True, fatal=keeps_failing), [])
+            return _Outcome(0, self._programs.run(argv, given=given.encode(), capture=True, on_line=keeps_failing), [])
         except ProgramFailed as error:
             return _Outcome(error.status, b"", messages)
 

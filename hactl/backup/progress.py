@@ -1,7 +1,7 @@
-"""What the runs of one kind of backup have achieved.
+"""The markers of one kind of backup, and how far its run has come.
 
-Empty files in the volume's root record what must follow a failover. They need no block, so a full volume takes them.
-The latest run is recorded in /run.
+Markers are empty files in the volume's root. They need no block, so a full volume takes them. The latest run is
+recorded in /run.
 """
 
 from __future__ import annotations
@@ -9,7 +9,9 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-from dataclasses import asdict, dataclass
+import time
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from fs.shared._atomic_file import write_atomic
@@ -18,8 +20,9 @@ from hactl.errors import HaError
 from hactl.protocol.codec import decode
 
 SRV, RUN = Path("/srv"), Path("/run/hactl")
-UNFINISHED = "-unfinished"
-"""This marker exists from the beginning of a run until a run succeeds."""
+PATIENCE_S = 3600.0
+"""A step that makes no progress for this long has failed."""
+_PUBLISH_EVERY_S = 1.0
 _ANSWER_S = 30.0
 
 
@@ -45,10 +48,13 @@ class BackupMarkers:
         except FileNotFoundError:
             return None
 
+    def open(self, suffix: str, flags: int) -> int:
+        """A client that can write to the volume's root may have put a link or a FIFO there."""
+        return os.open(self._path(suffix), flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+
     def set(self, suffix: str, unix_s: float) -> None:
         """The marker is durable afterwards. Raises OSError."""
-        flags = os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
-        with open(os.open(self._path(suffix), flags, 0o600), "rb") as marker:
+        with open(self.open(suffix, os.O_RDONLY | os.O_CREAT), "rb") as marker:
             os.utime(marker.fileno(), (unix_s, unix_s))
             os.fsync(marker)
 
@@ -65,9 +71,43 @@ class BackupMarkers:
         return sorted(name.removeprefix(start) for name in os.listdir(self.root) if name.startswith(start))
 
 
+@dataclass(slots=True, kw_only=True)
+class Progress:
+    """`publish` receives the step and a text whenever the run has advanced, but at most once a second."""
+
+    patience_s: float = PATIENCE_S
+    publish: Callable[[str, str], None] = lambda step, text: None
+    step: str = ""
+    text: str = ""
+    _advanced_s: float = field(default_factory=time.monotonic)
+    _published_s: float = float("-inf")
+
+    def begin(self, step: str) -> None:
+        self.step, self._published_s = step, float("-inf")
+        self.advance("")
+
+    def advance(self, text: str | None = None) -> None:
+        self.text, self._advanced_s = self.text if text is None else text, time.monotonic()
+        if self._advanced_s >= self._published_s + _PUBLISH_EVERY_S:
+            self._published_s = self._advanced_s
+            self.publish(self.step, self.text)
+
+    def note(self, text: str) -> None:
+        """A program that hangs may go on repeating its last report."""
+        if text != self.text:
+            self.advance(text)
+
+    def is_stalled(self) -> bool:
+        return time.monotonic() - self._advanced_s > self.patience_s
+
+
+def stalled(patience_s: float) -> str:
+    return f"it has made no progress for {patience_s / 60:g} minutes, and was stopped"
+
+
 @dataclass(frozen=True, slots=True)
 class RunRecord:
-    """A run is the main process of a systemd unit, and writes this record when it begins and when it ends."""
+    """A run is the main process of a systemd unit, and writes this record when it begins, advances and ends."""
 
     volume: str
     kind: str

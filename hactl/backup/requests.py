@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from hactl.protocol.codec import Payload, Place, RootRequest, command_line
+from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest, command_line
 from hactl.protocol.nodes import DirectiveIssued
 
 RESTIC, OFFSITE = KINDS = ("restic", "offsite")
 UNITS = {RESTIC: "hactl-backup", OFFSITE: "hactl-offsite"}
-SHOW, START, FORGET = "show", "start", "forget"
+SHOW, START, START_WITH_CHECK, CANCEL, FORGET = "show", "start", "start-with-check", "cancel", "forget"
+BEGIN_S = 90.0
+"""A run that has not begun this long after its unit was started has failed."""
 BACKUP_SUBJECT = "backup "
 """The subjects of the directives with backup settings begin so."""
 
@@ -38,19 +40,51 @@ class GetBackupSettings(RootRequest[Mapping[str, str]]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeLineage(Payload):
+    lineage: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetLineage(DaemonRequest[VolumeLineage]):
+    """Returns a text that changes when a volume that this node serves is restored or recovered."""
+
+    VERB = "volume-lineage"
+    volume: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupStep(Payload):
+    name: str
+    done_unix_s: int | None
+    pending: bool
+    retry_unix_s: int | None
+    error: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class BackupRun(Payload):
-    """The latest run on one node since it booted. `ident` is empty if there was none."""
+    """The latest run on one node since it booted. `ident` is empty if there was none.
+
+    In a reply, `error`, `warning` and the fields after `progress_unix_s` come from the stored outcomes."""
 
     ident: str = ""
     running: bool = False
     error: str = ""
     warning: str = ""
+    began_unix_s: int = 0
+    step: str = ""
+    progress: str = ""
+    progress_unix_s: int = 0
+    steps: tuple[BackupStep, ...] = ()
+    unreadable: tuple[str, ...] = ()
+    unreadable_count: int = 0
+    damaged: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ManageBackup(RootRequest[BackupRun]):
-    """`node` is the primary. START begins a run if the latest one is still `after`. FORGET ends a run, and deletes the
-    record of the last success."""
+    """`node` is the primary. START and START_WITH_CHECK begin a run, and CANCEL ends one, if the latest one is still
+    `after`. FORGET ends a run, and deletes all outcomes."""
 
     VERB = "backup"
     RUNS_ON = Place.NODE

@@ -6,9 +6,9 @@ import fcntl
 import os
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,14 +16,15 @@ from fs.kernel import mountinfo
 from fs.mount import superblock
 from fs.mount.snapshots import made_unix_s
 from fs.shared import _libc
-from hactl.backup.progress import RUN, SRV, BackupMarkers
+from hactl.backup.destination import SourceSnapshot
+from hactl.backup.progress import RUN, SRV, BackupMarkers, Progress
 from hactl.errors import HaError, RequestRefused
 from hactl.protocol.client import call
 from hactl.snapshots.requests import ManageSnapshots, SnapshotReply
 
 OWN = "-snapshot-"
 _VOLUMES = RUN / "nfs"
-_WAIT_S = 610.0
+_WAIT_S, _TURN_POLL_S = 610.0, 1.0
 _KEEP_ALL = 10_000
 _CLONE_NEWNS, _MS_SLAVE = 0x20000, 1 << 19
 _READ_ONLY = _libc.MS_RDONLY | _libc.MS_NOSUID | _libc.MS_NODEV | _libc.MS_NOSYMFOLLOW
@@ -42,6 +43,46 @@ class BackupSource:
     node: str
     volume: str
     classic_keep: int | None
+    describe: Callable[[Path], bytes]
+    exports: Callable[[], bytes]
+    lineage: str | None
+    progress: Progress = field(default_factory=Progress)
+
+    @contextmanager
+    def snapshot(self, last_unix_s: int) -> Iterator[SourceSnapshot]:
+        """A process may call this once."""
+        with self._turn():
+            self.progress.advance("creating a snapshot")
+            self.remove_own()
+            try:
+                name, refusal = self.take(last_unix_s)
+                with self.mounted(name) as files:
+                    yield SourceSnapshot(
+                        name=name,
+                        files=files,
+                        description=self.describe(files),
+                        exports=self.exports(),
+                        lineage=self.lineage,
+                        refusal=refusal,
+                    )
+                    if name not in self._names():  # Its files would otherwise count as unreadable.
+                        raise HaError(f"snapshot {name} was lost while it was read; it may have run out of space")
+                self.keep(name)
+            finally:
+                with suppress(HaError, OSError):  # The next run tries again.
+                    self.remove_own()
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        """The copies of a volume take turns, so each may clean up after the others. The other one has a deadline."""
+        with open(RUN / f"backup-{self.volume}.lock", "a") as turn:
+            while True:
+                with suppress(BlockingIOError):
+                    fcntl.flock(turn, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                self.progress.advance("waiting for the other copy of this volume")
+                time.sleep(_TURN_POLL_S)
+            yield
 
     @property
     def _markers(self) -> BackupMarkers:
@@ -128,7 +169,7 @@ def private_directory(name: str) -> Path:
     _libc.unshare(_CLONE_NEWNS)
     _libc.mount("none", "/", "none", _libc.MS_REC | _MS_SLAVE)
     _libc.mount(str(SRV), str(host), "none", _libc.MS_REC | _libc.MS_BIND)
-    _libc.mount("none", str(SRV), "tmpfs", 0, "mode=755,size=1m")
+    _libc.mount("none", str(SRV), "tmpfs", 0, "mode=755")
     for other in others:
         (SRV / other).symlink_to(host / other)
     (SRV / name).mkdir()

@@ -204,6 +204,7 @@ class VolumeStatus(ServingSettings, Payload):
     snapshots: PoolStatus | None = None
     space: SpaceStatus | None = None
     backups: Mapping[str, int] = field(default_factory=dict)
+    backup_limits_s: Mapping[str, int] = field(default_factory=dict)
     replay_ms: int | None = None
     storage_pause_s: int | None = None
     nfs: NfsStatus | None = None

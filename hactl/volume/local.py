@@ -158,6 +158,7 @@ class LocalVolume:
     """When its newest snapshot was made; 0 = there is none."""
     pool: PoolUsage | None = None
     backups: dict[str, int] = field(default_factory=dict)
+    backup_limits_s: dict[str, int] = field(default_factory=dict)
     chores: dict[Chore, Job] = field(default_factory=dict)
     failed_chores: dict[str, str] = field(default_factory=dict)
     """These two have the work, and the failures, of `upkeep/chores.py`."""
@@ -253,6 +254,7 @@ class LocalVolume:
             pool=convert(PoolReport, self.pool) if self.pool and self.served else None,
             space=space_of(self.usage, self.pool) if self.usage and self.served else None,
             backups=self.backups if self.backups and self.served else None,
+            backup_limits_s=self.backup_limits_s if self.served else {},
             replay_ms=self.replay.expected_ms if machine.phase is VolumePhase.SERVING else None,
             claims=self.claims,
             may_serve=self.runtime.may_serve,

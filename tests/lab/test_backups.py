@@ -4,6 +4,7 @@ import json
 import time
 
 import pytest
+from tests.next_steps import remedies_in
 
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import wait_until
@@ -74,12 +75,12 @@ def test_the_recipes_work_from_one_node_and_leave_no_secret_in_the_open(lab):
     node = lab.hosts["n1"]
     if primary(lab) is node:
         move(node, "v1")
-    _, keys, set_up, restore, _ = steps("backup.md")
+    _, keys, set_up = steps("backup.md")
     site_keys, accept, copy, *_ = steps("second-site.md")
-    follow(lab.hosts["n4"], accept)
+    follow(lab.hosts["n4"], f"mkdir -p /backup\n{accept}")
     for script in (keys, set_up, site_keys, copy):
         follow(node, script)
-    follow(server := primary(lab), restore)
+    follow(server := primary(lab), "hactl volume backup restic v1 restore latest --target /srv/v1/restored")
     server.sh("diff -r /srv/v1/restored/srv/v1.snapshot/export/sub /srv/v1/export/sub && rm -r /srv/v1/restored")
     sums = lab.hosts["c1"].sh("cat /root/v1.sums")
     assert lab.hosts["n4"].sh("cd /var/backups/v1/latest/export && sha256sum sub/*") == sums
@@ -118,18 +119,64 @@ def test_a_run_keeps_its_snapshot_and_a_planned_move_ends_it(lab):
     assert own_snapshots(old) == []
 
 
+def backup_problems(host):
+    found = json.loads(host.sh("hactl status --json"))["problem_details"]
+    return {problem["code"]: problem for problem in found if problem["code"].startswith("backup-")}
+
+
+def test_a_failed_backup_stays_a_problem_through_a_move_until_its_step_succeeds(lab):
+    old, place = primary(lab), lab.hosts["n4"]
+    place.sh("mv /backup/v1 /backup/away")
+    assert "{" not in hactl(old, "volume backup run v1 restic", fails=True)
+    wait_until(lambda: "backup-failed" in backup_problems(old), "the problem", 30, 1)
+    # The new primary's own attempt then waits for the other copy, so only the stored outcome can show the failure.
+    holders = [lab.hosts[name] for name in NODES if name != old.name]
+    in_parallel(lambda host: host.sh("systemd-run --unit turn flock /run/hactl/backup-v1.lock sleep 600"), holders)
+    move(old, "v1")
+    began = time.monotonic()
+    wait_until(lambda: "backup-failed" in backup_problems(old), "the new primary to report it", 30, 0.2)
+    print(f"the problem was back {time.monotonic() - began:.1f} s after the move")
+    assert "config" in shown(old)["restic"]["error"]
+    print(old.sh("hactl volume backup show v1; hactl status"))
+    place.sh("mv /backup/away /backup/v1")
+    [command] = remedies_in(backup_problems(old)["backup-failed"]["step"])
+    in_parallel(lambda host: host.sh("systemctl stop turn"), holders)
+    print(old.sh(f"{command} 2>&1", timeout_s=300))
+    wait_until(lambda: not backup_problems(old), "its end", 30, 1)
+
+
+def test_a_hung_run_is_shown_and_a_cancel_frees_its_snapshot_and_the_other_copy(lab):
+    node = primary(lab)
+    other = next(lab.hosts[name] for name in NODES if name != node.name)
+    process = stall(node, "hactl-backup@v1", "^restic .* backup --json")
+    node.sh("systemctl start --no-block hactl-offsite@v1")
+    wait_until(lambda: "waiting" in (shown(other)["offsite"]["progress"] or ""), "the other copy to wait", 60, 1)
+    row, before = shown(other)["restic"], shown(other)["offsite"]["success_unix_s"]
+    assert (row["running"], row["step"]) == (True, "copy") and 0 < row["began_unix_s"] <= row["progress_unix_s"]
+    print(other.sh("hactl volume backup show v1"))
+    print(hactl(other, "volume backup cancel v1 restic"))
+    node.sh(f"test ! -e /proc/{process}")
+    wait_until(lambda: shown(other)["offsite"]["success_unix_s"] > before, "the other copy", 180, 2)
+    wait_until(lambda: not shown(other)["offsite"]["running"], "its end", 90, 2)
+    row = shown(other)["restic"]
+    assert (row["running"], row["error"], own_snapshots(other)) == (False, "the run was cancelled", [])
+    assert not backup_problems(other)
+    hactl(other, "volume backup run v1 restic --check")
+
+
 def test_the_next_primary_repeats_a_backup_that_a_failover_has_interrupted(lab):
     old, client = primary(lab), lab.hosts["c1"]
     other = next(lab.hosts[name] for name in NODES if name != old.name)
     before = shown(other)["restic"]["success_unix_s"]
     client.sh("head -c 20M /dev/urandom >/mnt/v1/large && echo failed over >/mnt/v1/note && sync", timeout_s=90)
-    process = stall(old, "hactl-backup@v1", "^restic .* backup --host")
+    process = stall(old, "hactl-backup@v1", "^restic .* backup --json")
     old.sh(f"kill -CONT {process}")
     wait_until(lambda: lab.hosts["n4"].sh("ls /backup/v1/locks"), "restic to lock the repository", 60, 0.1)
     old.power.off()
     began = time.monotonic()
     wait_until(lambda: volumes(other)["v1"]["backups"].get("restic", 0) > before, "another backup", 240, 2)
     print(f"the next backup was complete {time.monotonic() - began:.0f} s after the power loss")
+    wait_until(lambda: not shown(other)["restic"]["running"], "the end of its run", 90, 2)
     dumped = hactl(other, "volume backup restic v1 dump latest /srv/v1.snapshot/export/note")
     assert "failed over" in dumped and "locked" in shown(other)["restic"]["warning"] and own_snapshots(other) == []
     old.power.on()
@@ -143,6 +190,7 @@ def test_a_full_volume_gets_its_backup(lab):
     wait_until(lambda: "volume-full" in lab.hosts["n3"].sh("hactl status --json"), "the status to say so", 30, 1)
     assert "it is full" in lab.hosts["n3"].sh("! hactl status --check")
     hactl(node, "volume backup run v1 restic")
+    assert node.sh("stat -c %Y /srv/v1/.hactl-restic-steps") >= node.sh("stat -c %Y /srv/v1/export/filler")
     assert size in hactl(node, "volume backup restic v1 ls -l latest /srv/v1.snapshot/export/filler")
     node.sh("rm /srv/v1/export/filler")
     began = time.monotonic()
@@ -191,8 +239,9 @@ def test_an_existing_repository_is_continued_with_classic_snapshots(lab):
     follow(old, f"{restic} backup --host lvm --exclude '/srv/lvm.snapshot/.hactl-*' /srv/lvm.snapshot")
     hactl(old, "volume backup set-restic lvm --env-file /root/lvm.env")
     wait_until(lambda: volumes(old)["lvm"]["backups"].get("restic"), "the first run", 180, 2)
+    wait_until(lambda: '"running": false' in old.sh("hactl volume backup show lvm --json"), "its end", 90, 2)
     first, second = json.loads(old.sh(f"{restic} snapshots --json", timeout_s=90))
-    assert (second["paths"], second["hostname"], second["parent"]) == (first["paths"], "lvm", first["id"])
+    assert (second["paths"][-1:], second["hostname"], second["parent"]) == (first["paths"], "lvm", first["id"])
     old.sh(f"{restic} restore latest --target /root/back && diff -r /root/back/srv/lvm.snapshot/export /srv/lvm/export")
     assert len(json.loads(old.sh("hactl volume snapshot list lvm --json"))) == 2
     old.sh("hactl volume snapshot unmount lvm")

@@ -196,6 +196,8 @@ class VolumeReport(PlacementReport):
     space: SpaceReport | None = None
     backups: dict[str, int] | None = None
     """When each backup job last succeeded."""
+    backup_limits_s: dict[str, int] = field(default_factory=dict)
+    """The age at which that success is too old."""
     replay_ms: int | None = None
     """How long a failover is expected to spend on replaying the journal; only the owner knows."""
     nfs: ClientCounts | None = None

@@ -1,4 +1,4 @@
-"""The parts of a run that need no restic or rsync. tests/lab/test_backup_contents.py has the others."""
+"""The parts of a run that need no restic or rsync."""
 
 import os
 import select
@@ -12,9 +12,10 @@ from fs.mount.snapshots import made_unix_s
 from fs.shared._libc import pidfd_open
 from hactl.backup import __main__ as backup_run
 from hactl.backup import progress, source
-from hactl.backup.programs import BackupPrograms
-from hactl.backup.progress import BackupMarkers, RunRecord
+from hactl.backup.programs import BackupPrograms, Stalled
+from hactl.backup.progress import BackupMarkers, Progress, RunRecord
 from hactl.backup.requests import BackupRun
+from hactl.backup.restic import ResticRepository
 from hactl.backup.settings import BackupSettings
 from hactl.config.secrets import WITHHELD
 from hactl.errors import HaError, RequestRefused
@@ -24,7 +25,7 @@ OLD, NEW = "20200101T000000Z", "20200102T000000Z"
 JOB = """
 import os, pathlib, sys
 from hactl.backup import __main__ as job, progress
-job.RUN = progress.RUN = pathlib.Path(sys.argv[1])
+progress.RUN = pathlib.Path(sys.argv[1])
 job.RunRecord.process = lambda record: os.getpid()
 programs = job.BackupPrograms.of(job.BackupSettings(variables={}))
 job.back_up = lambda *_: programs.run(["sh", "-c", "trap '' TERM; sleep 600 & echo $!; wait"])
@@ -43,12 +44,36 @@ def test_a_program_gets_the_secrets_of_the_settings_but_cannot_log_them_or_contr
 def test_a_run_does_not_send_a_stored_password_in_clear_text():
     settings = BackupSettings(variables={"RESTIC_REPOSITORY": "rest:http://me:s3cret@backup.invalid/v1"})
     with pytest.raises(HaError, match=r"use https://.*`hactl volume backup set-restic v1 --env-file FILE`"):
-        backup_run._destination(BackupPrograms.of(settings), "restic", "v1")
+        ResticRepository(programs=BackupPrograms.of(settings), volume="v1", markers=None).open()
 
 
 def test_a_missing_program_is_named():
     with pytest.raises(HaError, match="no-restic is not installed"):
         BackupPrograms.of(BackupSettings(variables={})).run(["no-restic"])
+
+
+@pytest.mark.parametrize(
+    "script", ["kill -STOP $$", "exec >&- 2>&-; sleep 600", "while :; do echo 5 %; sleep 0.01; done"]
+)
+def test_a_program_without_progress_is_killed_even_if_it_keeps_talking(script, monkeypatch):
+    monkeypatch.setattr("hactl.backup.programs._LOOK_S", 0.01)
+    programs = BackupPrograms.of(BackupSettings(), progress=Progress(patience_s=0.05))
+    with pytest.raises(Stalled, match="sh: it has made no progress"):
+        programs.run(["sh", "-c", script], on_line=lambda line: programs.progress.note(line) or True)
+
+
+def test_a_silent_program_that_reads_makes_progress(monkeypatch):
+    monkeypatch.setattr("hactl.backup.programs._LOOK_S", 0.01)
+    advances = []
+
+    def advance(self, text=None):
+        advances.append(text)
+        if len(advances) == 3:
+            raise HaError("enough")
+
+    monkeypatch.setattr(Progress, "advance", advance)
+    with pytest.raises(HaError, match="enough"):
+        BackupPrograms.of(BackupSettings(), progress=Progress(patience_s=60)).run(["sha1sum", "/dev/zero"])
 
 
 def test_a_stopped_run_ends_with_all_its_processes(tmp_path, monkeypatch):
@@ -98,7 +123,9 @@ def primary(tmp_path, monkeypatch):
 
 
 def snapshots(classic_keep=None):
-    return source.BackupSource(node="n1", volume="v1", classic_keep=classic_keep)
+    return source.BackupSource(
+        node="n1", volume="v1", classic_keep=classic_keep, describe=None, exports=None, lineage=None
+    )
 
 
 def test_a_later_run_removes_the_snapshot_of_an_interrupted_one_once_it_is_released(primary, tmp_path):
