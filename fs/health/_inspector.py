@@ -121,7 +121,7 @@ class Inspector:
         if self._files.mounted() is not Mounted.OURS:
             yield ServiceFault.MOUNT, f"the file system is no longer mounted on {path}"
         elif not self._write.answered():
-            yield ServiceFault.FROZEN, f"the file system is frozen, and writes wait; next: `fsfreeze -u {path}`"
+            yield ServiceFault.FROZEN, "the file system is frozen, and writes wait"
 
     def close(self) -> None:
         self._nfs.close()

@@ -64,10 +64,12 @@ def status(state: ClusterStatus, *, verbose: bool = False) -> str:
         "Warnings:": [_incident(incident, verbose=verbose) for incident in found if not incident.worst.fails_check],
         "Wrong:": [_incident(incident, verbose=verbose) for incident in found if incident.worst.fails_check],
     }
+    is_lacking = state.missing_volumes and not state.volumes
+    listed = "no node reports a volume" if is_lacking else volumes(state.volumes, brief=not verbose)
     parts = [
         f"cluster {state.cluster}   leader {plain(state.leader)}{term}   "
         f"quorum {'yes' if state.quorum else 'NO'}   seen from {state.me}{watchdog}",
-        "\n".join([volumes(state.volumes, brief=not verbose), *reclaiming(state.volumes), *delaying(state.volumes)]),
+        "\n".join([listed, *reclaiming(state.volumes), *delaying(state.volumes)]),
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
         *[f"volume {each.name}: its data is on both {' and '.join(each.data_on)}" for each in _mirrored(state)],
         *[f"volume {volume.name}: {snapshot_summary(volume)}" for volume in state.volumes if volume.snapshots],

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import takewhile
 
 from hactl.cluster.members import ClusterFacts, MemberFacts, hears_nothing
-from hactl.problems import Harm, Problem
+from hactl.problems import Harm, Problem, ranked
 from hactl.problems.kinds import CRITICAL, SEE_LOG, SEE_VOLUME_LOG, WARNING, ProblemKind, SeenBy
 from hactl.protocol.status import UNREACHABLE, ClusterStatus, Wanted, votes_problem
 from nodewatch.ipc.view import NodeView, View
@@ -168,9 +169,9 @@ def obstacle_among(nodes: Iterable[str], facts: ClusterFacts) -> Problem | None:
     for name in sorted(facts.nodes.keys() & nodes, key=lambda name: (facts.nodes[name].alive, name)):
         if name in facts.orders.fenced:
             return NODE_FENCED("fenced", node=name)
-        first = next(obstacles(facts.nodes[name], name in facts.orders.drained), None)
-        if first and first.volume is None:
-            return replace(first, nodes=(name,))
+        found = obstacles(facts.nodes[name], name in facts.orders.drained)
+        if of_node := ranked(takewhile(lambda problem: problem.volume is None, found)):
+            return replace(of_node[0], nodes=(name,))
     return None
 
 
@@ -242,7 +243,9 @@ VOLUME_MOVING = ProblemKind(
 
 
 def obstacles(node: MemberFacts, drained: bool = False) -> Iterator[Problem]:
-    """Yields why the node could not take every volume now. `drained` means that an order to drain it is stored."""
+    """Yields why the node could not take every volume now. `drained` means that an order to drain it is stored.
+
+    The problems of single volumes come last."""
     if not node.alive:
         yield NODE_UNREACHABLE(UNREACHABLE)
         return

@@ -308,6 +308,6 @@ def test_sixteen_volumes_fit_the_page_and_cost_little(tmp_path):
             assert_cheap(page, node)
             lab.hosts["n1"].power.off()
             expect(page.frame.locator(".chip", has_text="unreachable")).to_have_count(16)
-            expect(page.summary).to_contain_text("16 of 16 volumes are served")
-            expect(page.card("Problems")).to_contain_text("Volumes v1, v2, v3, v4")
+            expect(page.summary).to_have_text("1 problem needs attention. 16 of 16 volumes are served.")
+            expect(page.card("Problems").locator(".consequences li").first).to_contain_text("its data is only on")
             page.examine("sixteen-degraded")

@@ -24,7 +24,7 @@ REFUSALS = {"hactl notify test": "notifications are off"} | {
 
 @pytest.fixture(scope="module")
 def booted(tmp_path_factory):
-    disks = [f"hosts.{node}.disks_mb = [128, 2048]" for node in SERVERS]
+    disks = [f"hosts.{node}.disks_mb = [64, 2048]" for node in SERVERS]
     with served_lab("steps", write_topology(tmp_path_factory.mktemp("lab"), "localdm", *disks, VIRTUAL)) as made:
         yield made
 
@@ -195,10 +195,10 @@ def test_a_volume_grows_to_keep_its_snapshots(lab):
 
 @ends("mirror-degraded", "volume replace-lun", "volume-down", "volume remove")
 def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
-    add_v2(lab, 128)
+    add_v2(lab, 64)
     power_cycle(lab.hosts["n2"])
     problem, _ = shown(lab, "mirror-degraded", "is missing")
-    set_size(lab, 128, nodes=["n2"], offset_mib=1536)
+    set_size(lab, 64, nodes=["n2"], offset_mib=1536)
     follow(lab, problem, DEVICE=SMALL)
     await_end(lab)
     for name in SERVERS:

@@ -52,6 +52,7 @@ BLOCKS_UNREADABLE = ProblemKind(
     "restore the affected files, and run `hactl volume zero-unreadable {volume}`",
     "manual/sick-disks.md#bad-sectors",
     harm=Harm.DAMAGE,
+    follows=(LEG_SICK,),
     hidden_by=("single-copy", "mirror-degraded"),
     found_within_s=600,
 )

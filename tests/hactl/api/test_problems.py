@@ -127,6 +127,7 @@ def without_volumes(**fields):
     ("n1", "n2", "code", "step"),
     [
         (replace(node(daemon="absent"), report=None), gone(), "volume-unknown", "`systemctl restart hactld`"),
+        (without_volumes(daemon="absent", revoked=True), gone(), "volume-unknown", "`systemctl restart hactld`"),
         (without_volumes(daemon="hung"), without_volumes(), "volume-unknown", "`systemctl restart hactld`"),
         (without_volumes(), replace(gone(), report=None), "volume-down", "bring n2 back"),
         (without_volumes(), without_volumes(), "volume-down", "`hactl volume remove v9`"),
@@ -137,6 +138,7 @@ def test_the_removal_of_a_missing_volume_is_proposed_only_when_all_nodes_have_lo
     [problem] = (each for each in state.problem_details if each.volume == "v9")
     assert problem.code == code and step in problem.step
     assert ("remove" in str(encode(state))) == ("remove" in step)
+    assert "volume add" not in render.status(state)
 
 
 @pytest.mark.parametrize(
