@@ -4,6 +4,7 @@ import pytest
 
 from hactl.backup.requests import GetBackupSettings, SetBackup
 from hactl.backup.settings import BackupSettings
+from hactl.backup.steps import Outcomes
 from hactl.backup.trial import ProbeDestination, ProbeResult
 from hactl.errors import HaError
 from hactl.protocol.history import GetHistory
@@ -19,7 +20,8 @@ SET, GET = SetBackup(volume="v1", kind="restic", private=SETTINGS.encode()), Get
 @pytest.fixture
 def cluster(monkeypatch):
     """No run is ever due, because the simulation has neither systemd nor files."""
-    monkeypatch.setattr("hactl.backup.schedule._is_due", lambda *_: False)
+    monkeypatch.setattr("hactl.backup.outcomes.OutcomeStore.change", lambda *_: Outcomes())
+    monkeypatch.setattr("hactl.backup.steps.due_step", lambda *_: None)
     with scenario(nodes=3) as made:
         yield made
 
@@ -42,16 +44,16 @@ def test_settings_from_any_node_reach_all_and_return_to_one_that_has_lost_them(c
 
 def test_the_primary_looks_for_due_runs_while_the_volume_has_settings(cluster, monkeypatch):
     looks = []
-    monkeypatch.setattr("hactl.backup.schedule._is_due", lambda *_: looks.append(cluster.world.current.host.name))
+    monkeypatch.setattr("hactl.backup.steps.due_step", lambda *_: looks.append(cluster.world.current.host.name))
     primary, (other, _) = cluster.serve()
     cluster.call(other, SET)
     cluster.until(lambda: looks == [primary.name])
     cluster.call(other, MoveVolume(volume="v1", node=other.name))
     cluster.run(15_000)
-    assert looks == [primary.name, other.name]
+    assert looks == [primary.name, other.name, other.name]
     cluster.call(other, SetBackup(volume="v1", kind="restic"))
     cluster.run(25_000)
-    assert len(looks) == 2
+    assert len(looks) == 3
 
 
 def test_each_node_tries_a_destination_itself_and_keeps_nothing_of_it(cluster, monkeypatch):

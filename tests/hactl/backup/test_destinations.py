@@ -235,6 +235,11 @@ class TestWithOneRestic:
         cluster.accepts(f"{line} --every 7d")
         assert BackupSettings.decode(cluster.stored["restic"]).every_s == 7 * 86_400
 
+    def test_the_variables_of_the_caller_do_not_reach_restic(self, cluster, line, monkeypatch):
+        monkeypatch.setenv("OLD_PASSWORD", PASSWORD)
+        Path("env").write_text("RESTIC_PASSWORD_COMMAND='printenv OLD_PASSWORD'")
+        cluster.refuses(line.replace("--password-file password", "--env-file env"), "password failed")
+
 
 def test_a_missing_directory_is_created_for_root_alone(cluster, tools, sshd, keys, tmp_path):
     home = tmp_path / "the site's $copies"
