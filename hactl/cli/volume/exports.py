@@ -198,10 +198,16 @@ def _same_client(one: Access, other: Access) -> bool:
 @click.argument("file", type=click.Path(allow_dash=True))
 @click.option("--mount-point", metavar="PATH", help="Where the server that had FILE mounted the volume's file system.")
 @click.option("--replace", "replacing", is_flag=True, help="Remove the exports that FILE does not have.")
+@click.option("--replace-quotas", is_flag=True, help="Remove the quota of an export whose line has none.")
 @xfs_risk_option
 @changing
 def export_import(
-    volume: str, file: str, mount_point: str | None, replacing: bool, **options: Unpack[ChangeOptions]
+    volume: str,
+    file: str,
+    mount_point: str | None,
+    replacing: bool,
+    replace_quotas: bool,
+    **options: Unpack[ChangeOptions],
 ) -> None:
     """Add or replace exports from a file like /etc/exports.
 
@@ -219,7 +225,8 @@ def export_import(
         fail(f"the file is larger than {FILE_BYTES_MAX >> 20} MiB. Nothing was changed", Exit.USAGE)
 
     def edit(table: ExportTable) -> ExportTable:
-        found = syntax.import_file(syntax.decoded(data), mount_point, table.exports)
+        present = (replace(each, quota=0) if replace_quotas else each for each in table.exports)
+        found = syntax.import_file(syntax.decoded(data), mount_point, present)
         _warn(f"{path} is skipped, because it is not below {mount_point}" for path in found.skipped)
         _warn(_without(found.warnings, syntax.doubts(ExportTable(found.exports))))
         if not found.exports:

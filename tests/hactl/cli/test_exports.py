@@ -76,6 +76,16 @@ def test_what_is_listed_and_shown_can_be_given_back(primary: Primary, tmp_path) 
     assert (row["path"], row["directory"], row["clients"][0]["client"]) == ("/a b", "/c,d", "@staff")
 
 
+def test_an_import_removes_a_quota_only_on_request(primary: Primary, tmp_path) -> None:
+    lines = ("/a -dir=/a,quota=1G *(ro,root_squash)", "/b -dir=/b,quota=2G *(ro,root_squash)")
+    primary.show(replace(primary.label, exports=lines, mount_options=("prjquota",)))
+    (tmp_path / "file").write_text("/a *")
+    export("import", "v1", str(tmp_path / "file"))
+    assert primary.label.exports == lines
+    export("import", "v1", str(tmp_path / "file"), "--replace-quotas")
+    assert primary.label.exports == ("/a -dir=/a *(ro,root_squash)", lines[1])
+
+
 def test_of_two_commands_at_the_same_time_neither_is_lost(primary: Primary) -> None:
     primary.meanwhile = ("/other -dir=/other *(ro,root_squash)",)
     export("add", "v1", "/a", "*")

@@ -87,7 +87,7 @@
   register: hactl_status
   until: >-
     hactl_status.rc == 0
-    and (hactl_status.stdout | from_json).leader
+    and (hactl_status.stdout | from_json).leader is truthy
     and (hactl_status.stdout | from_json).nodes | rejectattr('state', 'eq', 'alive') | list == []
   retries: 60
   delay: 2

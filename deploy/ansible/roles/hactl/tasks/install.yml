@@ -9,7 +9,7 @@
 
 - name: Determine the missing packages
   ansible.builtin.set_fact:
-    hactl_missing: "{{ (['hactl'] + hactl_snapshot_tools + hactl_extra_packages) | difference(hactl_installed) }}"
+    hactl_missing: "{{ (['hactl'] + hactl_tools + hactl_extra_packages) | difference(hactl_installed) }}"
   vars:
     hactl_installed: "{{ hactl_dpkg.stdout | regex_findall('(?m)^installed (.+)$') }}"
 

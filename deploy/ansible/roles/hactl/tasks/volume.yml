@@ -57,10 +57,11 @@
 
 - name: Apply the exports of volume {{ hactl_volume.name }}
   ansible.builtin.command:
-    argv: "{{ ['hactl', 'export', 'import', hactl_volume.name, '-', '--replace', '--json'] + hactl_risk + hactl_plan }}"
+    argv: "{{ ['hactl', 'export', 'import', hactl_volume.name, '-', '--json'] + hactl_replace + hactl_risk + hactl_plan }}"
     stdin: "{{ hactl_volume.exports | join(hactl_newline) }}"
   vars:
     hactl_newline: "\n"
+    hactl_replace: [--replace, --replace-quotas]
     hactl_added: "{{ hactl_volume.add_options | default([]) }}"
     hactl_risk: "{{ ['--accept-risk'] if '--accept-risk' in hactl_added and 'xfs' in hactl_added | join | lower else [] }}"
   register: hactl_import
@@ -75,3 +76,20 @@
   changed_when: hactl_schedule.rc == 0 and (hactl_schedule.stdout | from_json)[hactl_verdict]
   check_mode: false
   when: "'snapshots' in hactl_volume and (hactl_exists or not hactl_checking)"
+
+- name: Apply the protection of volume {{ hactl_volume.name }}
+  ansible.builtin.command:
+    argv: "{{ ['hactl', 'volume', 'snapshot', 'protect', hactl_volume.name, hactl_how, '--json'] + hactl_plan }}"
+  vars:
+    hactl_how: "{{ '--adaptive' if hactl_volume.protection == 'adaptive' else '--days=' ~ hactl_volume.protection }}"
+  register: hactl_protect
+  changed_when: hactl_protect.rc == 0 and (hactl_protect.stdout | from_json)[hactl_verdict]
+  check_mode: false
+  when: "'protection' in hactl_volume and (hactl_exists or not hactl_checking)"
+
+- name: Declare the backups of volume {{ hactl_volume.name }}
+  ansible.builtin.include_tasks: backup.yml
+  loop: [restic, offsite]
+  loop_control:
+    loop_var: hactl_kind
+  when: "'backups' in hactl_volume and (hactl_exists or not hactl_checking)"
