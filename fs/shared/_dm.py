@@ -18,7 +18,7 @@ from fs.shared._libc import ioctl_in_place
 _HEADER = struct.Struct("=3I3IiIIIQ128s129s7x")
 _TARGET = struct.Struct("=QQiI16s")
 _BUFFER_BYTES = 2048
-"""It holds the status of a multipath device with about 60 paths. A longer one reads as empty."""
+"""It holds most answers. The status of a multipath device with more than about 60 paths needs a second call."""
 _LISTED = struct.Struct("=QI")
 CONTROL = "/dev/mapper/control"
 _LIST, _CREATE, _REMOVE, _SUSPEND, _LOAD, _STATUS, _MESSAGE = 2, 3, 4, 6, 9, 12, 14
@@ -34,6 +34,7 @@ def _control() -> int:
 def _call(
     command: int, name: str, flags: int = 0, targets: Sequence[bytes] = (), uuid: str = "", size: int = _BUFFER_BYTES
 ) -> bytearray:
+    """Only the commands that read report a full buffer, so repeating one changes nothing."""
     size += sum(map(len, targets))
     header = _HEADER.pack(4, 0, 0, size, _HEADER.size, len(targets), 0, flags, 0, 0, 0, name.encode(), uuid.encode())
     buffer = bytearray(b"".join((header, *targets)).ljust(size, b"\0"))
@@ -43,18 +44,18 @@ def _call(
     except OSError as error:
         error.filename = name
         raise
+    if _HEADER.unpack_from(buffer)[7] & _BUFFER_FULL:
+        return _call(command, name, flags, targets, uuid, 4 * size)
     return buffer
 
 
 def names(prefix: str) -> list[str]:
     """Lists the devices whose names begin so, including those without a table."""
-    size, found = _BUFFER_BYTES << 3, []
     try:
-        while _HEADER.unpack_from(answer := _call(_LIST, "", size=size))[7] & _BUFFER_FULL:
-            size *= 4
+        answer = _call(_LIST, "", size=_BUFFER_BYTES << 3)
     except FileNotFoundError:  # Device-mapper is not loaded.
         return []
-    at, step = _HEADER.size, 1
+    at, step, found = _HEADER.size, 1, []
     while step:
         device, step = _LISTED.unpack_from(answer, at)
         if device and answer.startswith(prefix.encode(), start := at + _LISTED.size):
