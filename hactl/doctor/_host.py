@@ -251,7 +251,8 @@ def _disk_facts(disk: Disk, contents: str, adopted_by: str | None) -> DiskFacts:
     problem = str(disk.label) if isinstance(disk.label, FencingError) else disk.problem
     if adopted_by:
         contents, problem = f"volume {adopted_by}", "" if contents else problem
-    return DiskFacts(device=disk.device, wwid=disk.wwid, size_bytes=disk.size_bytes, contents=contents, problem=problem)
+    seen = DiskFacts(device=disk.device, wwid=disk.wwid, size_bytes=disk.size_bytes, contents=contents, problem=problem)
+    return replace(seen, is_volume=bool(adopted_by) or isinstance(disk.label, Label))
 
 
 def _foreign(device: str) -> str:

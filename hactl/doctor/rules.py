@@ -60,6 +60,7 @@ class DiskFacts:
     wwid: str
     size_bytes: int
     contents: str = ""
+    is_volume: bool = False
     problem: str = ""
 
 
@@ -357,7 +358,7 @@ def _disks(hosts: Hosts) -> Iterator[HostFinding]:
             says = f"{wwid} has different sizes on these nodes: {', '.join(str(size) for size in sorted(sizes))} bytes"
             yield _finding(Weight.WARNING, "disk-size", seen, says)
         found = contents(seen)
-        if found and not found.startswith("volume "):
+        if found and not any(disk.is_volume for disk in seen.values()):
             says = f"{wwid} contains data that is not a hactl volume: {found}"
             yield _finding(Weight.NOTE, "disk-in-use", seen, says)
 
@@ -383,7 +384,7 @@ def shared_disks(hosts: Hosts) -> dict[str, dict[str, DiskFacts]]:
     return {
         wwid: disks
         for wwid, disks in sorted(seen.items())
-        if len(disks) > 1 or any(disk.contents.startswith("volume ") for disk in disks.values())
+        if len(disks) > 1 or any(disk.is_volume for disk in disks.values())
     }
 
 

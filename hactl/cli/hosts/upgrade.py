@@ -13,6 +13,7 @@ import click
 
 from fs.rules.effects import exclusions
 from fs.rules.syntax import table_of
+from hactl import __version__
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
@@ -114,8 +115,8 @@ def _old_nodes(state: ClusterStatus) -> str:
 def _check_releases(version: str, state: ClusterStatus) -> None:
     if _is_too_old(version):
         fail(
-            f"hactl {version} cannot share a cluster with this release. Downgrade all nodes to {OLDEST_RELEASE} first, "
-            "and then use its `hactl upgrade`. Nothing was installed",
+            f"hactl {version} cannot share a cluster with {__version__}. Downgrade all nodes to {OLDEST_RELEASE} "
+            "first, and then use its `hactl upgrade`. Nothing was installed",
             Exit.REFUSED,
         )
     if step := _old_nodes(state):

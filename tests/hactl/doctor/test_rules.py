@@ -12,7 +12,7 @@ from hactl.protocol.codec import decode
 from hactl.protocol.status import NfsStatus, VolumeStatus
 from tests.hactl.cli.examples import STATE
 
-DISK = DiskFacts(device="/dev/sda", wwid="naa.6001", size_bytes=1 << 30, contents="volume v1")
+DISK = DiskFacts(device="/dev/sda", wwid="naa.6001", size_bytes=1 << 30, contents="volume v1", is_volume=True)
 HEALTHY = HostFacts(
     version="1.0",
     kernel="6.1",
@@ -71,13 +71,14 @@ def test_a_fault_is_found_where_it_is(
 
 
 def test_data_of_somebody_else_on_a_shared_disk_are_mentioned_and_no_fault() -> None:
-    foreign = replace(DISK, contents="ext4 'photos'")
+    foreign = replace(DISK, contents="ext4 'photos'", is_volume=False)
     [found] = findings({name: replace(host, disks=(foreign,)) for name, host in hosts().items()}, {}, [VOLUME])
     assert found.weight is Weight.NOTE and "photos" in found.says
 
 
 def test_a_disk_of_one_host_alone_is_its_own_business() -> None:
-    assert findings(hosts(disks=(DISK, replace(DISK, wwid="naa.5", contents="ext4"))), {}, [VOLUME]) == []
+    own = replace(DISK, wwid="naa.5", contents="ext4", is_volume=False)
+    assert findings(hosts(disks=(DISK, own)), {}, [VOLUME]) == []
 
 
 def test_a_node_that_may_not_serve_a_volume_needs_no_way_to_its_address() -> None:
@@ -130,7 +131,7 @@ def test_what_local_disks_need_is_an_error_only_where_they_are_used():
 
 
 def test_the_names_of_cloned_hosts_and_disks_are_only_notes_without_a_san():
-    system_disk, names = replace(DISK, contents=""), {"iSCSI initiator name": ("iqn.template",)}
+    system_disk, names = replace(DISK, contents="", is_volume=False), {"iSCSI initiator name": ("iqn.template",)}
     clone, without_disks = replace(HEALTHY, names=names, disks=(system_disk,)), replace(HEALTHY, names=names, disks=())
     found = findings({"n1": clone, "n2": clone, "n3": without_disks}, {}, [replace(VOLUME, hosts={"naa.1": "n1"})])
     assert {finding.check: finding.weight for finding in found} == {"twins": Weight.NOTE, "disk-not-seen": Weight.NOTE}
