@@ -17,6 +17,7 @@ NAMES = [
     *(b".hactl-below-the-root", b"latest", b"PLAIN", b"#;", b"a'b\"c", b"x" * 200),
 ]  # fmt: skip
 HOLE_BYTES = 8 << 20
+TWIN = b".twin"
 
 
 def entries(root: Path) -> list[bytes]:
@@ -45,6 +46,14 @@ def describe(root: Path) -> dict[bytes, object]:
 
 def allocated_bytes(root: Path) -> int:
     return sum({(status := os.lstat(path)).st_ino: status.st_blocks * 512 for path in entries(root)}.values())
+
+
+def overwrite(path: Path | bytes, content: bytes) -> None:
+    """The file keeps its modification time."""
+    before = os.lstat(path)
+    with open(path, "wb") as file:
+        file.write(content)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 class RandomTree:
@@ -125,6 +134,41 @@ class RandomTree:
         one, other, spare = self._file(), self._file(), self._new()
         for old, new in ((one, spare), (other, one), (spare, other)) if one != other else ():
             os.rename(old, new)
+
+    def make_twin(self) -> None:
+        """A directory gets a twin, whose files have the same names, sizes and times. Some have other contents, and some
+        are links of the original. No file changes when the two are swapped in a later round."""
+        directory = os.path.dirname(self._file())
+        if directory == bytes(self._root) or os.path.lexists(twin := directory + TWIN) or len(twin) > 600:
+            return
+        os.mkdir(twin)
+        for path in self._all(stat.S_ISREG):
+            if os.path.dirname(path) == directory:
+                copy = os.path.join(twin, os.path.basename(path))
+                if self._random.random() < 0.2:
+                    os.link(path, copy)
+                else:
+                    subprocess.run([b"cp", b"-a", b"--", path, copy], check=True)
+                    self.overwrite_unseen(copy)
+
+    def swap_twins(self) -> None:
+        directories = self._all(stat.S_ISDIR)
+        if not (twins := [path + TWIN for path in directories if path + TWIN in directories]):
+            self.make_twin()
+            return
+        twin = self._random.choice(twins)
+        directory, spare = twin.removesuffix(TWIN), twin + b".spare"
+        for old, new in ((twin, spare), (directory, twin), (spare, directory)):
+            os.rename(old, new)
+
+    def replace_unseen(self) -> None:
+        """A new file takes the name, size and time of another. On ext4, it usually gets the same inode."""
+        before = os.lstat(path := self._file())
+        os.unlink(path)
+        with open(path, "wb") as file:
+            file.write(self._random.randbytes(min(before.st_size, 300_000)))
+            file.truncate(before.st_size)
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
     def rename(self) -> None:
         old, new = self._file_or_directory(), self._new()

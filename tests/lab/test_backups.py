@@ -4,7 +4,6 @@ import json
 import time
 
 import pytest
-from tests.next_steps import remedies_in
 
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import wait_until
@@ -14,6 +13,7 @@ from tests.lab.test_first_day import prepare
 from tests.lab.test_import import CLIENTS, FILL, await_served, disks, hactl, mount, volumes
 from tests.lab.test_recovery import VIRTUAL
 from tests.lab.test_sick_disks import write_topology
+from tests.next_steps import remedies_in
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
 NODES = ("n1", "n2", "n3")
