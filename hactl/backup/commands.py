@@ -169,7 +169,7 @@ def backup_run(volume: str, kind: str, check: bool, planning: bool) -> None:
         _wait(start, lambda run: run.ident != before, f"{show.node} is starting the run", backups.BEGIN_S)
         ended = _wait(show, lambda run: not run.running)
     except RequestRefused as error:
-        fail(f"{error}. The next primary repeats a run that was interrupted", Exit.UNKNOWN)
+        fail(f"{error}. If the volume has moved, the next primary repeats the run", Exit.UNKNOWN)
     if ended.error:
         fail(f"{ended.error}. See `journalctl -u {backups.UNITS[kind]}@{volume}` on {show.node}", Exit.REFUSED)
     warn(*filter(None, [ended.warning]))

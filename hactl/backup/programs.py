@@ -65,10 +65,10 @@ class BackupPrograms(NamedTuple):
         """Returns the command without the host's name."""
         return [*_SSH, *self.ssh_options, *(("-p", host.port) if host.port else ())]
 
-    def restic(self) -> list[str]:
+    def restic(self, *ssh_options: str) -> list[str]:
         if (host := self.settings.sftp_host) is None:
             return ["restic"]
-        command = shlex.join([*self.ssh(host), host.login + host.name, "-s", "sftp"])
+        command = shlex.join([*self.ssh(host), *ssh_options, host.login + host.name, "-s", "sftp"])
         return ["restic", "--option", f"sftp.command={command}"]
 
     def run(

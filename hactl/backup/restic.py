@@ -8,6 +8,7 @@ data again. It also tells a file that restic has only complained about, as after
 from __future__ import annotations
 
 import json
+import os
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from fs.shared._libc import memfd_create
 from hactl.backup import catalog
 from hactl.backup.catalog import DAMAGE_HOST, INCOMPLETE, ResticBackup
 from hactl.backup.destination import Copied, Damaged, DestinationFull, Postponed, SourceSnapshot
@@ -234,11 +236,15 @@ class ResticRepository:
             return True
 
         for is_last in (False, True):
-            try:
-                return programs.run([*programs.restic(), *words], given=given, capture=capture, on_line=on_line)
-            except ProgramFailed as error:
-                if error.status == _LACKS_FILES or not (error.status == _IS_LOCKED or _LOCKED in " ".join(said)):
-                    raise ProgramFailed(f"restic {words[0]}", error.status, _gist(said)) from None
+            # restic may exit before it has passed on the last words of ssh.
+            with open(memfd_create("ssh"), errors="backslashreplace") as ssh_log:
+                restic = programs.restic("-E", f"/proc/{os.getpid()}/fd/{ssh_log.fileno()}")
+                try:
+                    return programs.run([*restic, *words], given=given, capture=capture, on_line=on_line)
+                except ProgramFailed as error:
+                    if error.status == _LACKS_FILES or not (error.status == _IS_LOCKED or _LOCKED in " ".join(said)):
+                        of_ssh = [programs.log(line.strip()) for line in ssh_log][-2:]
+                        raise ProgramFailed(f"restic {words[0]}", error.status, of_ssh + _gist(said)) from None
             if not is_last:
                 said.clear()
                 programs.run([*programs.restic(), "unlock"])

@@ -66,6 +66,7 @@ class BackupSchedule:
         self._cause: object = None
         """The epoch and the settings under which the steps were last tried."""
         self._stop: _Stop | None = None
+        self._ordered_after: str | None = None
         self._seen = (BackupRun(), 0.0)
         """The record of the run, and since when it has been like that."""
         self._awaited: tuple[object, float] = (None, 0.0)
@@ -122,7 +123,10 @@ class BackupSchedule:
         """The order is stored first, so that the next primary carries it out if this one does not."""
         if (run := await latest_run(self._record)).ident == after and not run.running:
             await self._read(lambda outcomes: steps.ordered(outcomes, check=check), after)
+            self._ordered_after = after
             await self._systemctl("start", self._record.unit)
+        elif self._ordered_after != after:  # That run may make no copy, so it cannot stand for the ordered one.
+            raise RequestRefused("another run has just begun; repeat this command")
 
     async def cancel(self, ident: str) -> None:
         if (run := self._record.read()).running and run.ident == ident:

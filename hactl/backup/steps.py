@@ -178,7 +178,7 @@ def abandoned(outcomes: Outcomes, epoch: int, error: str | None, now_unix_s: int
 
 
 def cancelled(outcomes: Outcomes, now_unix_s: int) -> Outcomes:
-    return replace(outcomes, active="", cancelled_unix_s=now_unix_s)
+    return replace(outcomes, active="", reads_all=False, cancelled_unix_s=now_unix_s)
 
 
 def ordered(outcomes: Outcomes, *, check: bool = False) -> Outcomes:

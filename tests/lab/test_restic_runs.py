@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
 import subprocess
+from dataclasses import replace
 
 import pytest
 
-from hactl.backup.programs import BackupPrograms
+from hactl.backup.programs import BackupPrograms, ProgramFailed
 from hactl.backup.restic import ResticRepository
 from hwlab.cluster.setup import wait_until
 from tests.backup_tools import make_repository
@@ -101,7 +103,9 @@ def test_a_copy_waits_for_the_exclusive_lock_of_another_volume(site, monkeypatch
     assert site.days() == ["0"] and not blocker.exists()
 
 
-def test_a_full_repository_keeps_no_failed_upload_and_recovers_with_a_shorter_policy(site):
+@pytest.mark.parametrize("backend", ["local", "sftp"])
+def test_a_full_repository_keeps_no_failed_upload_and_recovers_with_a_shorter_policy(site, sshd, backend):
+    site.sshd = sshd if backend == "sftp" else None
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3600k", "none", site.repository.parent], check=True)
     try:
         make_repository(site.repository, "it's $ecret")
@@ -138,3 +142,27 @@ def test_a_file_whose_reads_fail_leaves_no_upload_behind(site):
         subprocess.run(["umount", file], check=True)
     assert [each.lacks for each in site.backups()] == [("z",)] * 2
     assert sum(map(os.path.getsize, site.packs())) < 1.1 * (1 << 20)
+
+
+def test_the_error_of_a_refused_login_has_the_words_of_ssh(site, sshd):
+    site.sshd = replace(sshd, host=sshd.host.replace("root", "stranger"))
+    site.keep(1)
+    assert "Permission denied" in site.hactl(RUN, exit_code=1).splitlines()[-1]
+
+
+def test_the_runbook_removes_an_earlier_backup_whose_data_is_lost(site, capfd):
+    site.keep(5)
+    site.nights(1)
+    pack, _ = site.spoil_pack()
+    site.write("a")
+    site.hactl(f"{RUN} --check", exit_code=1)
+    with pytest.raises(ProgramFailed):
+        site.restic("check", "--read-data")
+    assert pack.name[:8] in capfd.readouterr().err
+    pack.unlink()
+    site.restic("rebuild-index")
+    [tree] = set(re.findall(r"error for tree (\w+)", site.hactl(RUN, exit_code=1)))
+    [lost] = re.findall(r"in snapshot (\w+)", site.restic("find", "--tree", tree).decode())
+    site.restic("forget", lost)
+    site.take_step("backup-damaged")
+    assert (site.codes(), set(site.days())) == ([], {"1"})

@@ -291,6 +291,12 @@ def test_a_cancelled_run_is_not_repeated_before_its_next_time_not_even_after_a_m
     assert primary.pass_time(DAY_S, look_s=600) == [DAY_S]
 
 
+def test_a_scheduled_run_that_has_just_begun_does_not_stand_for_an_ordered_one(primary):
+    primary.pass_time(10)
+    with pytest.raises(HaError, match="another run has just begun"):
+        primary.loop.run(primary.driver._schedule(primary.volume, "restic").order("", check=False))
+
+
 def test_a_unit_that_does_not_begin_is_reported(primary, monkeypatch):
     monkeypatch.setattr(primary, "_run", lambda record: record.write(BackupRun(ident="1", error="no such module")))
     primary.pass_time(120)

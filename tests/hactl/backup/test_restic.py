@@ -25,19 +25,26 @@ class Site(Primary):
             return ResticRepository(programs=programs, volume=name, markers=markers)
 
         super().__init__(top, monkeypatch, destination, name)
-        self.repository = top / "disk/repository"
+        self.repository, self.sshd = top / "disk/repository", None
         self.keep(2)
         self.write("a")
 
     def keep(self, count: int) -> None:
-        variables = {"RESTIC_REPOSITORY": str(self.repository), "RESTIC_PASSWORD": "it's $ecret"}
-        self.set(variables=variables | {"FORGET": f"--keep-last {count}"}, since_unix_s=MIDNIGHT_S)
+        repository = self.sshd.repository(self.repository) if self.sshd else str(self.repository)
+        variables = {
+            "RESTIC_REPOSITORY": repository,
+            "RESTIC_PASSWORD": "it's $ecret",
+            "FORGET": f"--keep-last {count}",
+        }
+        keys = {"ssh_key": self.sshd.key, "known_hosts": self.sshd.known_hosts} if self.sshd else {}
+        self.set(variables=variables, since_unix_s=MIDNIGHT_S, **keys)
 
     def write(self, name: str, size: int = 100_000) -> None:
         (self.files / name).write_bytes(Random(f"{self.name}{name}{self.now_s}").randbytes(size))
 
     def restic(self, *words) -> bytes:
-        return BackupPrograms.of(self.settings).run(["restic", *map(str, words)], capture=True)
+        programs = BackupPrograms.of(self.settings)
+        return programs.run([*programs.restic(), *map(str, words)], capture=True)
 
     def backups(self) -> list[catalog.ResticBackup]:
         return catalog.backups(self.restic("snapshots", "--json", "--no-lock"))
