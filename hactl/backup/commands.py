@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -200,7 +201,8 @@ def backup_cancel(volume: str, kind: str) -> None:
 def backup_restic(volume: str, arguments: tuple[str, ...]) -> None:
     """Run restic here with the repository and secrets of a volume.
 
-    The exit code is that of restic. `latest` is the last complete backup of this volume, unless you give --host.
+    The exit code is that of restic. `latest` is the last complete backup of this volume, unless you give --host. `init`
+    succeeds if the repository exists already.
 
     Example: hactl volume backup restic v1 snapshots
     """
@@ -209,6 +211,10 @@ def backup_restic(volume: str, arguments: tuple[str, ...]) -> None:
     programs = BackupPrograms.of(settings)
     arguments = for_volume(arguments, volume)
     try:
+        if arguments == ("init",):  # Scripts may run this after `set-restic`, which has created the repository.
+            opening = [*programs.restic(), "cat", "config", "--no-lock"]
+            if subprocess.run(opening, env=programs.environment, input=b"", capture_output=True).returncode == 0:
+                unchanged("the repository exists already")
         os.execvpe("restic", [*programs.restic(), *arguments], programs.environment)
     except FileNotFoundError:
         fail("restic is not installed on this node", Exit.REFUSED)

@@ -228,6 +228,14 @@ class TestWithOneRestic:
         removal = ("remove v1 restic --plan", "remove v1 restic") * 2
         assert list(map(result, removal)) == [[False, True], [True], [False, False], [False]]
 
+    def test_a_script_may_still_create_the_repository_afterwards(self, cluster, line, monkeypatch):
+        executed = []
+        monkeypatch.setattr(os, "execvpe", lambda program, argv, variables: executed.append(argv))
+        cluster.accepts(line)
+        assert ("exists already" in cluster.accepts("restic v1 init"), executed) == (True, [])
+        cluster.accepts(f"{line} --password-file other --no-probe")
+        assert (cluster.accepts("restic v1 init"), executed) == ("", [["restic", "init"]])
+
     def test_a_week_between_runs_needs_this_release_on_all_nodes(self, cluster, line):
         cluster.other_releases["n2"] = "0.5.0"
         cluster.refuses(f"{line} --every 7d", "needs the same release")
