@@ -2,31 +2,21 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import click
 
-from hactl.backup import requests as backups
-from hactl.backup.catalog import for_volume
-from hactl.backup.programs import BackupPrograms
-from hactl.backup.requests import KINDS, RESTIC, BackupRun, BackupStep, GetBackupSettings, ManageBackup
+from hactl.backup.requests import KINDS, BackupRun, BackupStep, GetBackupSettings, ManageBackup
 from hactl.backup.settings import BackupSettings
 from hactl.cli import render
-from hactl.cli.changes import changing, end_with_plan, plan_option, unchanged
-from hactl.cli.client import CommandGroup, Exit, fail, harmless, named, wait_until
-from hactl.cli.options import VOLUME, json_option, warn
-from hactl.errors import HaError, RequestRefused
+from hactl.cli.client import CommandGroup, harmless, named
+from hactl.cli.options import VOLUME, json_option
+from hactl.errors import HaError
 from hactl.protocol.client import call
-from hactl.protocol.nodes import GetOtherReleases, refuse_mixed_releases
 from hactl.protocol.status import GetStatus, VolumeStatus
 
-_END_S = 200.0
-"""systemd kills a run that has not ended after 90 s, and waits as long again."""
-_DOING = {"copy": "copying the volume", "check": "checking the destination", "prune": "removing old copies"}
+DOING = {"copy": "copying the volume", "check": "checking the destination", "prune": "removing old copies"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +43,8 @@ class BackupRow:
     cls=CommandGroup,
     modules={
         "hactl.backup.configure": "set-restic set-offsite remove",
+        "hactl.backup.control": "run cancel",
+        "hactl.backup.passthrough": "restic",
     },
 )
 def backup() -> None:
@@ -121,100 +113,4 @@ def _describe(volume: str, row: BackupRow) -> str:
 
 
 def _activity(step: str | None, progress: str | None) -> str:
-    return ": ".join(filter(None, (_DOING.get(step or "", "starting"), progress)))
-
-
-def _request(volume: str, kind: str) -> ManageBackup:
-    if (server := volume_status(volume).server) is None or kind not in stored_settings(volume):
-        why = f"has no {kind} destination; see `hactl volume backup set-{kind} --help`" if server else "is not served"
-        fail(f"volume {volume} {why}. Nothing was changed", Exit.REFUSED)
-    return ManageBackup(node=server, volume=volume, kind=kind)
-
-
-def _wait(
-    request: ManageBackup, done: Callable[[BackupRun], bool], text: str = "", timeout_s: float = float("inf")
-) -> BackupRun:
-    def show(run: BackupRun) -> str:
-        return text or f"{request.node} is {_DOING.get(run.step, 'working')}"
-
-    return wait_until(done, lambda: call(request), show, what="the backup", timeout_s=timeout_s, slowly=lambda _: True)
-
-
-@backup.command("run")
-@click.argument("volume", type=VOLUME)
-@click.argument("kind", type=click.Choice(KINDS))
-@click.option("--check", is_flag=True, help="Read all data at the destination after the copy.")
-@plan_option
-@changing
-def backup_run(volume: str, kind: str, check: bool, planning: bool) -> None:
-    """Run a backup now, and wait for its end.
-
-    It also repeats a check or a pruning that has failed, and reads all data while damage is known. It continues on the
-    primary if you interrupt this command.
-    """
-    show = _request(volume, kind)
-    if check:
-        refuse_mixed_releases(call(GetOtherReleases()), "--check")
-    if planning:
-        destination = stored_settings(volume)[kind].destination(kind)
-        end_with_plan(
-            f"{show.node} copies a new snapshot of volume {volume} to {destination}",
-            *["it then reads all data there"] * (check or call(show).damaged),
-            "old copies there expire, as they do after a scheduled run",
-            "clients keep working",
-        )
-    action = backups.START_WITH_CHECK if check else backups.START
-    before = _wait(show, lambda run: not run.running, "an earlier run is still active").ident
-    try:
-        start = replace(show, action=action, after=before)
-        _wait(start, lambda run: run.ident != before, f"{show.node} is starting the run", backups.BEGIN_S)
-        ended = _wait(show, lambda run: not run.running)
-    except RequestRefused as error:
-        fail(f"{error}. If the volume has moved, the next primary repeats the run", Exit.UNKNOWN)
-    if ended.error:
-        fail(f"{ended.error}. See `journalctl -u {backups.UNITS[kind]}@{volume}` on {show.node}", Exit.REFUSED)
-    warn(*filter(None, [ended.warning]))
-    click.echo(f"the {kind} copy of volume {volume} is complete")
-
-
-@backup.command("cancel")
-@click.argument("volume", type=VOLUME)
-@click.argument("kind", type=click.Choice(KINDS))
-@changing
-def backup_cancel(volume: str, kind: str) -> None:
-    """End the run that is active.
-
-    The earlier copies stay as they are. Nothing starts before the next scheduled time, or `hactl volume backup run`.
-    """
-    show = _request(volume, kind)
-    refuse_mixed_releases(call(GetOtherReleases()), "cancelling a run")
-    if not (active := call(show)).running:
-        unchanged(f"volume {volume} has no active {kind} run")
-    cancel = replace(show, action=backups.CANCEL, after=active.ident)
-    _wait(cancel, lambda run: not run.running or run.ident != active.ident, f"{show.node} is ending the run", _END_S)
-    click.echo(f"the {kind} run of volume {volume} is cancelled")
-
-
-@backup.command("restic", context_settings={"allow_interspersed_args": False})
-@click.argument("volume", type=VOLUME)
-@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def backup_restic(volume: str, arguments: tuple[str, ...]) -> None:
-    """Run restic here with the repository and secrets of a volume.
-
-    The exit code is that of restic. `latest` is the last complete backup of this volume, unless you give --host. `init`
-    succeeds if the repository exists already.
-
-    Example: hactl volume backup restic v1 snapshots
-    """
-    if (settings := stored_settings(volume).get(RESTIC)) is None:
-        fail(f"volume {volume} has no restic destination; see `hactl volume backup set-restic --help`", Exit.REFUSED)
-    programs = BackupPrograms.of(settings)
-    arguments = for_volume(arguments, volume)
-    try:
-        if arguments == ("init",):  # Scripts may run this after `set-restic`, which has created the repository.
-            opening = [*programs.restic(), "cat", "config", "--no-lock"]
-            if subprocess.run(opening, env=programs.environment, input=b"", capture_output=True).returncode == 0:
-                unchanged("the repository exists already")
-        os.execvpe("restic", [*programs.restic(), *arguments], programs.environment)
-    except FileNotFoundError:
-        fail("restic is not installed on this node", Exit.REFUSED)
+    return ": ".join(filter(None, (DOING.get(step or "", "starting"), progress)))

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 from fs.mount.snapshots import name_at
 from hactl.background import Background, JobOwner
-from hactl.backup import commands, outcomes, progress, schedule
+from hactl.backup import commands, control, outcomes, progress, schedule
 from hactl.backup.destination import SourceSnapshot
 from hactl.backup.driver import BackupDriver, backup_of
 from hactl.backup.outcomes import OutcomeStore
@@ -53,8 +53,8 @@ class Primary:
             (schedule, "step", lambda volume, call: self._now(lambda: call(None))),
             (RunRecord, "process", lambda record: 4711 * self.is_alive),
             (outcomes, "SRV", top),
-            (commands, "call", self._answer),
-            (commands, "volume_status", self._status),
+            *((module, "call", self._answer) for module in (commands, control)),
+            *((module, "volume_status", self._status) for module in (commands, control)),
         ):
             monkeypatch.setattr(module, attribute, value)
         monkeypatch.setattr("hactl.cli.client.SLOW_POLL_S", 0)
