@@ -202,6 +202,7 @@ def volume_status(
         snapshots=convert(PoolStatus, report.pool) if report and report.pool else None,
         space=report.space if report else None,
         backups=dict(report.backups or {}) if report else {},
+        backup_limits_s=report.backup_limits_s if report else {},
         replay_ms=report.replay_ms if report is not None else None,
         storage_pause_s=report.patience_s if report is not None else None,
         nfs=convert(NfsStatus, report.nfs) if report is not None and report.nfs is not None else None,
