@@ -111,6 +111,23 @@ def test_the_reading_commands_run(lab):
         assert done.status == 0 or is_finding or REFUSALS[command] in done.text
 
 
+@ends("node-unreachable")
+def test_a_server_that_is_switched_on_is_one_problem_until_it_is_ready(lab):
+    _, backup = servers(lab)
+    backup.power.off()
+    shown(lab, "single-copy")
+    backup.power.on()
+    seen = []
+
+    def has_ended():
+        seen.append(lab.hosts["n3"].sh("hactl status", timeout_s=60).partition("Wrong:")[2])
+        return not seen[-1]
+
+    wait_until(has_ended, "the server to be ready", 240)
+    print(*dict.fromkeys(seen))
+    assert [text for text in seen if len(re.findall(r"^  \S", text, re.MULTILINE)) > 1] == []
+
+
 @ends("daemon-down", "volume-unknown")
 def test_no_removal_is_proposed_or_possible_while_a_primary_without_hactld_has_the_only_copy(lab):
     primary, backup = servers(lab)
