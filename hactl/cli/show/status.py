@@ -16,6 +16,9 @@ from hactl.protocol.client import call, stream
 from hactl.protocol.codec import encode
 from hactl.protocol.status import GetStatus, WatchStatus
 
+_PLUGIN_S = 7
+"""check_nrpe gives up after 10 s, and then reports a critical state."""
+
 
 @click.command()
 @json_option
@@ -66,7 +69,7 @@ def watch(json_wanted: bool) -> None:
 
 def _report_as_plugin(monitor: str) -> NoReturn:
     try:
-        result, lines = problems.plugin_result(call(GetStatus()))
+        result, lines = problems.plugin_result(call(GetStatus(), _PLUGIN_S))
     except HaError as error:
         result, lines = problems.PluginState.UNKNOWN, [harmless(str(error), keep="")]
     click.echo((problems.for_nagios if monitor == "nagios" else problems.for_checkmk)(result, lines))
