@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, replace
 
 from fencing.errors import FencingError
@@ -63,7 +63,6 @@ class Handlers:
     exerciser: Exerciser | None
     takeovers: TakeoverCounts
     recent_log: RecentLog
-    failed_deliveries: Callable[[], Iterable[str]]
     onsets: Onsets = field(default_factory=Onsets)
 
     def streams(self) -> Streams:
@@ -79,7 +78,7 @@ class Handlers:
             plan=node.leader.plan,
             fenced=node.fenced,
             progress=progress.progress(view, node.config.cluster, facts),
-            problems=own_problems(node, facts, self.witness, self.exerciser, self.failed_deliveries()),
+            problems=own_problems(node, facts, self.witness, self.exerciser, ()),
             view_is_current=node.freshness.view_is_current(facts.now_ms),
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.starting | node.expected.uuids, facts),

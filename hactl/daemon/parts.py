@@ -43,8 +43,8 @@ from hactl.daemon.keepalive import Keepalive
 from hactl.file_thread import FileThread
 from hactl.local_disks.feature import LocalDiskFeature
 from hactl.node import Node
-from hactl.notify.driver import SETTINGS as NOTIFY_SETTINGS
 from hactl.notify.driver import Notifier
+from hactl.notify.requests import SETTINGS as NOTIFY_SETTINGS
 from hactl.notify.survey import ProblemSurvey
 from hactl.protocol.placement import MoveVolume
 from hactl.snapshots.feature import SnapshotFeature
@@ -119,7 +119,6 @@ class DaemonParts:
             exerciser=self.build_exerciser(),
             takeovers=takeovers,
             recent_log=recent_log,
-            failed_deliveries=lambda: self.notifier.failures(),
         )
         self._add_features()
         nodewatch.on_view = self.node.on_view
@@ -129,13 +128,13 @@ class DaemonParts:
     def _add_features(self) -> None:
         node, router, state = self.node, self.router, self.handlers.state
         errands = Errands(router=router, config=self.paths.config)
-        self.notifier: Notifier = Notifier(node=node, router=router, survey=ProblemSurvey(node), state=state)
+        notifier = Notifier(node=node, router=router, survey=ProblemSurvey(node), state=state)
         node.features += [
             LocalDiskFeature(router, self.preflights, boot_id()),
             ChangeDriver(node=node, router=router, errands=errands),
             RebootDriver(node=node, state=state, systemctl=systemctl),
             BackupDriver(node=node, systemctl=systemctl),
-            self.notifier,
+            notifier,
             SnapshotFeature(router),
             UsageFeature(router),
         ]

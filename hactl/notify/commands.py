@@ -8,10 +8,10 @@ from pathlib import Path
 import click
 
 from hactl.cli import render
-from hactl.cli.changes import changing, plan_option, unchanged
+from hactl.cli.changes import changing, end_with_plan, plan_option, unchanged
 from hactl.cli.client import CommandGroup, Exit, fail, harmless
 from hactl.cli.options import json_option, secret_text
-from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
+from hactl.notify.requests import CompareNotifications, GetNotifications, SendTestMessages, SetNotifications
 from hactl.notify.settings import IMPLICIT, PORTS, STARTTLS, NotifySettings
 from hactl.protocol.client import call
 
@@ -35,17 +35,26 @@ def _described(destinations: dict[str, str]) -> str:
     return "\n".join(f"{channel}: {text}" for channel, text in destinations.items()) or "notifications are off"
 
 
+def _changes(private: str, *, planning: bool) -> bool:
+    if planning:
+        return call(CompareNotifications(private=private)).differs
+    return call(SetNotifications(private=private)).changed
+
+
 @notify.command("set")
 @click.option("--mail", metavar="ADDRESS", multiple=True, help="Recipient of mail; repeatable.")
-@click.option("--from", "sender", metavar="ADDRESS", default="", help="Sender of mail. Default: hactl@HOST.")
+@click.option("--from", "sender", metavar="ADDRESS", default="", help="Sender of mail. Default: hactl@FULL-HOST-NAME.")
 @click.option("--smtp", metavar="HOST[:PORT]", default="", help="Mail server. Default: each node's sendmail.")
 @click.option("--tls", type=click.Choice(list(PORTS)), help="Default: implicit on port 465, and otherwise starttls.")
 @click.option("--user", default="", help="User name for the mail server.")
 @click.option("--password-file", type=_FILE, help="File with that password.")
 @click.option("--webhook", metavar="URL|@FILE", callback=_url, help="URL to which each message is posted as JSON.")
 @click.option("--heartbeat", metavar="URL|@FILE", callback=_url, help="URL that is requested every minute.")
+@plan_option
 @changing
-def notify_set(mail: tuple[str, ...], smtp: str, tls: str | None, password_file: Path | None, **rest: str) -> None:
+def notify_set(
+    mail: tuple[str, ...], smtp: str, tls: str | None, password_file: Path | None, planning: bool, **rest: str
+) -> None:
     """Set where the whole cluster sends its messages.
 
     The command replaces all earlier settings. The default port is 587 for starttls, 465 for implicit TLS, and 25 for
@@ -67,8 +76,10 @@ def notify_set(mail: tuple[str, ...], smtp: str, tls: str | None, password_file:
         heartbeat=rest["heartbeat"],
     )
     settings.check()
-    if not call(SetNotifications(private=settings.encode())).changed:
+    if not _changes(settings.encode(), planning=planning):
         unchanged("the cluster already has these settings")
+    if planning:
+        end_with_plan(*(f"set {line}" for line in _described(settings.destinations()).splitlines()))
     click.echo(_described(settings.destinations()))
     click.echo("Next: send a message from every node with `hactl notify test`.")
 
@@ -105,9 +116,12 @@ def notify_test(planning: bool, json_wanted: bool) -> None:
 
 
 @notify.command("off")
+@plan_option
 @changing
-def notify_off() -> None:
+def notify_off(planning: bool) -> None:
     """Stop all notifications, and delete their settings."""
-    if not call(SetNotifications()).changed:
+    if not _changes("", planning=planning):
         unchanged("notifications are already off")
+    if planning:
+        end_with_plan("stop all notifications, and delete their settings")
     click.echo("notifications are off")

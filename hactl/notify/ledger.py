@@ -26,6 +26,17 @@ class SeenProblem(FromAnyRelease):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DeferredMail(FromAnyRelease):
+    """The last mail, while some of its recipients lack it. The next mail replaces it, and lists its `subjects`."""
+
+    recipients: tuple[str, ...]
+    notice: str
+    """The JSON of the message, without its lists."""
+    subjects: tuple[str, ...]
+    """The time and the subject of this mail, and of the last ones that it has replaced."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Ledger(DirectiveValue):
     since_unix_s: int = 0
     """When the channel was switched on."""
@@ -40,6 +51,7 @@ class Ledger(DirectiveValue):
     """The time of each recent failover that was reported, by its id in the history."""
     repeats: dict[str, tuple[int, ...]] = field(default_factory=dict)
     """When each problem, and a failover of each volume, was reported during the last day."""
+    deferred: DeferredMail | None = None
     replaces: dict[str, tuple[int, int]] = field(default_factory=dict)
     """The serial of each directive that this ledger includes, by its subject."""
 
@@ -68,5 +80,6 @@ def merged(directives: Mapping[str, Directive], since_unix_s: int) -> Ledger:
         resolved={key: unix_s for ledger in current for key, unix_s in ledger.resolved.items()},
         failovers={ident: unix_s for ledger in current for ident, unix_s in ledger.failovers.items()},
         repeats={key: times for ledger in current for key, times in ledger.repeats.items()},
+        deferred=next((ledger.deferred for ledger in reversed(current) if ledger.deferred), None),
         replaces={subject: directive.serial for subject, directive in directives.items()},
     )

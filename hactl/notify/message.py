@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import json
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from fs.nfs.clients import printable
-from hactl.notify.ledger import Ledger, SeenProblem
+from hactl.notify.forms import LISTS_MAX, clipped, size_of
+from hactl.notify.ledger import DeferredMail, Ledger, SeenProblem
 from hactl.notify.policy import News, Overview
-from hactl.problems import Problem, Severity
-from hactl.problems.kinds import kind_by_code
-from hactl.protocol.codec import convert
+from hactl.problems import Problem, Severity, ranked
+from hactl.problems.incidents import Incident, Symptom, incidents
+from hactl.protocol.codec import convert, encode
 from hactl.protocol.history import HistoryEntry
 
 DOCS = "/usr/share/doc/hactl"
 INFO = "info"
-_TITLE_MAX = 160
+_TITLE_MAX, _HEADLINE_MAX, _LINE_MAX = 200, 150, 500
 _LISTED_MAX = 20
+_CONSEQUENCES_MAX = 4
+_SUBJECTS_MAX = 5
+_Sections = Mapping[str, list[list[str]]]
+"""The lines of each item, by the heading."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +62,7 @@ class Notice:
     text: str
     problems: tuple[NoticeProblem, ...] = ()
     failovers: tuple[NoticeFailover, ...] = ()
+    truncated: bool = False
 
 
 def trial_notice(cluster: str, node: str, unix_s: int) -> Notice:
@@ -63,58 +70,108 @@ def trial_notice(cluster: str, node: str, unix_s: int) -> Notice:
     return Notice(kind="test", cluster=cluster, node=node, unix_s=unix_s, title=title, text=text)
 
 
-def compose(news: News, now: Overview, ledger: Ledger, cluster: str, node: str) -> Notice:
-    def attributed(sighting: SeenProblem) -> Problem:
-        problem = sighting.problem
-        is_clear = sighting.observer in ("", node, *problem.nodes)
-        return problem if is_clear else replace(problem, text=f"{problem.text} (seen from {sighting.observer})")
+def compose(news: News, now: Overview, ledger: Ledger, *, cluster: str, node: str, text_max: int) -> Notice:
+    def attributed(sightings: Iterable[SeenProblem]) -> list[Problem]:
+        return ranked(_attributed(sighting, node) for sighting in sightings)
 
-    begun = _causes_first(map(attributed, news.begun.values()))
-    lasting = _causes_first(attributed(now.sightings[key]) for key in ledger.open if key in now.sightings)
-    resolved = {attributed(ledger.open[key]): ended_unix_s for key, ended_unix_s in news.resolved.items()}
-    moves = [f"volume {entry.volume} {_moved(entry)}" for entry in news.failovers]
-    if begun:
-        kind, shown, title = "problem", begun, "; ".join([*moves[:1], begun[0].sentence])
-    elif resolved:
-        kind, shown, title = "resolved", [], f"resolved: {_causes_first(resolved)[0].sentence}"
-    elif moves:
-        kind, shown, title = "failover", [], moves[0]
-    else:
-        kind, shown, title = "reminder", lasting, f"still wrong: {lasting[0].sentence}"
-    ended = [attributed(news.begun[key]) for key in news.begun if key not in now.sightings]
-    present = [problem for problem in begun if problem not in ended]
+    unseen = [each for key, each in ledger.open.items() if key not in now.sightings]
+    begun = attributed(news.begun.values())
+    ended = attributed(each for key, each in news.begun.items() if key not in now.sightings and now.disproves(each))
+    lasting = attributed(now.sightings[key] for key in ledger.open if key in now.sightings)
+    unknown = attributed(each for each in unseen if not (now.disproves(each) or now.supersedes(each)))
+    resolved = {_attributed(ledger.open[key], node): ended_unix_s for key, ended_unix_s in news.resolved.items()}
+    closed = [problem for problem in resolved if now.coverage.lacks_subject(problem)]
+
+    def lasted(incident: Incident) -> list[str]:
+        span = _span(incident.cause.problem, resolved[incident.cause.problem])
+        return [f"{_sentence(incident.cause)} (lasted {span})", *_consequences(incident, with_steps=False)]
+
     sections = {
         "Clients": [[line] for line in _effects(news, now, ended, resolved)],
-        "Failovers": [_failover_lines(entry) for entry in news.failovers],
-        "Wrong": [_problem_lines(problem) for problem in present],
-        "Wrong before this message, but not at the moment": [_problem_lines(problem) for problem in ended],
-        "Resolved": [[f"{each.sentence} (lasted {_span(each, resolved[each])})"] for each in _causes_first(resolved)],
-        "Still wrong": [_problem_lines(problem) for problem in lasting],
+        "Failovers": _failover_items(news.failovers),
+        "Wrong": _items(problem for problem in begun if problem not in ended),
+        "Still wrong": _items(lasting),
+        "Reported earlier, and no node can check it now": _items(unknown, _sentences),
+        "Wrong before this message, but not at the moment": _items(ended),
+        "Resolved": _items((problem for problem in resolved if problem not in closed), lasted),
+        "Closed, because its volume or node is no longer listed": _items(closed, _sentences),
+        "Earlier mail that has not reached all recipients": [[line] for line in _subjects(ledger)],
     }
-    text = "".join(_section(heading, items) for heading, items in sections.items() if items)
-    states = (("new", begun), ("resolved", resolved), ("open", lasting))
-    return Notice(
+    kind = "problem" if begun else "resolved" if resolved else "failover" if news.failovers else "reminder"
+    ending = f"Seen from {node} at {_time(now.unix_s)}. `hactl status` shows the present state.\n"
+    title = "; ".join(_headlines(begun, news.failovers, lasting, resolved, closed))
+    notice = Notice(
         kind=kind,
-        severity=shown[0].severity if shown else INFO,
+        severity=(begun or lasting)[0].severity if kind in ("problem", "reminder") else INFO,
         cluster=cluster,
         node=node,
         unix_s=now.unix_s,
-        title=_shortened(printable(f"{cluster}: {title}")),
-        text=f"{text}Seen from {node} at {_time(now.unix_s)}. `hactl status` shows the present state.\n",
-        problems=tuple(convert(NoticeProblem, each, state=state) for state, problems in states for each in problems),
-        failovers=tuple(convert(NoticeFailover, entry) for entry in news.failovers),
+        title=clipped(printable(f"{cluster}: {title}"), _TITLE_MAX),
+        text=_fitted(sections, text_max - size_of(ending)) + ending,
     )
+    states = {"new": begun, "resolved": ranked(resolved), "open": [*lasting, *unknown]}
+    return _with_lists(notice, states, news.failovers)
 
 
-def _causes_first(problems: Iterable[Problem]) -> list[Problem]:
-    """A problem of the cluster or of a node usually explains those of the volumes, and a sick leg explains the loss of
-    redundancy. The error of a device does not say whose disk has failed."""
+def deferred_mail(notice: Notice, recipients: tuple[str, ...], ledger: Ledger) -> DeferredMail:
+    plain = json.dumps(encode(replace(notice, problems=(), failovers=())))
+    subjects = (*_subjects(ledger), f"{_time(notice.unix_s)}: {notice.title}")
+    return DeferredMail(recipients=recipients, notice=plain, subjects=subjects[-_SUBJECTS_MAX:])
 
-    def rank(problem: Problem) -> tuple[bool, ...]:
-        is_vague, is_effect = problem.code == "disk-unusable", kind_by_code(problem.code).is_effect
-        return problem.severity != Severity.CRITICAL, is_vague, problem.volume is not None, is_effect
 
-    return sorted(problems, key=rank)
+def _subjects(ledger: Ledger) -> tuple[str, ...]:
+    return ledger.deferred.subjects if ledger.deferred else ()
+
+
+def _attributed(sighting: SeenProblem, node: str) -> Problem:
+    problem = sighting.problem
+    is_clear = sighting.observer in ("", node, *problem.nodes)
+    return problem if is_clear else replace(problem, text=f"{problem.text} (seen from {sighting.observer})")
+
+
+def _headlines(
+    begun: Sequence[Problem],
+    failovers: Sequence[HistoryEntry],
+    lasting: Sequence[Problem],
+    resolved: Collection[Problem],
+    closed: Collection[Problem],
+) -> Iterator[str]:
+    """Yields the parts of the subject, the worst first. The problems are ranked."""
+
+    def headline(problems: Sequence[Problem]) -> str:
+        return clipped(incidents(problems)[0].headline, _HEADLINE_MAX)
+
+    def is_critical(problems: Sequence[Problem]) -> bool:
+        return any(problem.severity == Severity.CRITICAL for problem in problems)
+
+    if leads := is_critical(lasting) and not is_critical(begun):
+        yield f"still wrong: {headline(lasting)}"
+    if begun:
+        yield f"new: {headline(begun)}" if leads else headline(begun)
+    if failovers[1:]:
+        yield f"{len(failovers)} failovers from {', '.join(sorted({entry.from_ for entry in failovers}))}"
+    elif failovers:
+        yield f"volume {failovers[0].volume} {_moved(failovers[0])}"
+    if lasting and not (begun or leads):
+        yield f"still wrong: {headline(lasting)}"
+    if resolved and not begun:
+        cause = incidents(resolved)[0].cause
+        yield f"{'closed' if cause.problem in closed else 'resolved'}: {cause.sentence}"
+
+
+def _with_lists(notice: Notice, states: Mapping[str, Sequence[Problem]], moves: Sequence[HistoryEntry]) -> Notice:
+    """Both lists lose items from their ends until they fit."""
+    failovers = [convert(NoticeFailover, entry) for entry in moves]
+    problems = [
+        convert(NoticeProblem, each, text=clipped(each.text, 4 * _LINE_MAX), state=state)
+        for state, found in states.items()
+        for each in found
+    ]
+    size = size_of(encode([*problems, *failovers]))
+    truncated = size > LISTS_MAX
+    while size > LISTS_MAX:
+        size -= size_of(encode(failovers.pop() if len(failovers) > len(problems) else problems.pop()))
+    return replace(notice, problems=tuple(problems), failovers=tuple(failovers), truncated=truncated)
 
 
 def _effects(news: News, now: Overview, ended: list[Problem], resolved: dict[Problem, int]) -> Iterator[str]:
@@ -133,10 +190,10 @@ def _effects(news: News, now: Overview, ended: list[Problem], resolved: dict[Pro
         yield f"Clients or their data were affected for up to {_span(past[0], max(map(resolved.__getitem__, past)))}."
     if critical(ended):
         yield "Clients or their data were affected for a time."
-    for entry in news.failovers:
-        pause = "an unknown time" if entry.stall_ms is None else f"{entry.stall_ms / 1000:.1f} s"
+    if news.failovers:
         is_part = present or past or critical(ended)  # The history does not count the time without a leader.
-        yield ("The failover of {} took {}." if is_part else "Clients of {} paused for {}.").format(entry.volume, pause)
+        words = "The failover of {} took {}." if is_part else "Clients of {} paused for {}."
+        yield words.format(_volumes(news.failovers), _pause(news.failovers))
     if now.quorum and not (now.unserved or present):
         yield "They are served now." if news.failovers or past or critical(ended) else "Clients are served normally."
 
@@ -145,28 +202,77 @@ def _moved(entry: HistoryEntry) -> str:
     return f"restarted on {entry.to}" if entry.from_ == entry.to else f"failed over from {entry.from_} to {entry.to}"
 
 
-def _failover_lines(entry: HistoryEntry) -> list[str]:
+def _volumes(failovers: Iterable[HistoryEntry]) -> str:
+    return ", ".join(sorted({entry.volume for entry in failovers}))
+
+
+def _pause(failovers: Sequence[HistoryEntry]) -> str:
+    known_ms = [entry.stall_ms for entry in failovers if entry.stall_ms is not None]
+    if len(known_ms) < len(failovers):
+        return "an unknown time"
+    return f"{'up to ' if failovers[1:] else ''}{max(known_ms) / 1000:.1f} s"
+
+
+def _failover_items(failovers: Iterable[HistoryEntry]) -> list[list[str]]:
+    """Volumes that went the same way within a minute share an item."""
+    groups: list[list[HistoryEntry]] = []
+    for entry in sorted(failovers, key=lambda entry: entry.unix_ms):
+        way = entry.from_, entry.to, entry.cause
+        alike = (group for group in groups if (group[0].from_, group[0].to, group[0].cause) == way)
+        if group := next((group for group in alike if entry.unix_ms - group[0].unix_ms < 60_000), None):
+            group.append(entry)
+        else:
+            groups.append([entry])
     return [
-        f"volume {entry.volume} {_moved(entry)}: {entry.cause}",
-        f"Time: {_time(entry.unix_ms // 1000)}",
-        f"Next: look for the cause with `hactl history`, and in the journal of {entry.from_}",
+        [
+            f"volume{'s' if others else ''} {_volumes([first, *others])} {_moved(first)}: {first.cause}",
+            f"Time: {_time(first.unix_ms // 1000)}",
+            f"Next: look for the cause with `hactl history`, and in the journal of {first.from_}",
+        ]
+        for first, *others in groups
     ]
 
 
-def _problem_lines(problem: Problem) -> list[str]:
+def _sentence(symptom: Symptom) -> str:
+    return symptom.sentence if symptom.volumes[_LISTED_MAX:] else symptom.full_sentence
+
+
+def _consequences(incident: Incident, *, with_steps: bool) -> Iterator[str]:
+    for symptom in incident.consequences[:_CONSEQUENCES_MAX]:
+        yield f"Consequence: {_sentence(symptom)}" + (f"; next: {symptom.step}" if with_steps and symptom.step else "")
+    if more := incident.consequences[_CONSEQUENCES_MAX:]:
+        yield f"Further consequences: {len(more)}"
+
+
+def _sentences(incident: Incident) -> list[str]:
+    return [_sentence(incident.cause), *_consequences(incident, with_steps=False)]
+
+
+def _details(incident: Incident) -> list[str]:
+    problem = incident.cause.problem
     since = [f"Since: {_time(problem.since_unix_s)}"] if problem.since_unix_s else []
-    return [problem.sentence, *since, f"Next: {problem.step}", f"Runbook: {DOCS}/{problem.runbook}"]
+    advice = [f"Next: {incident.cause.step}", f"Runbook: {DOCS}/{problem.runbook}"]
+    return [_sentence(incident.cause), *_consequences(incident, with_steps=True), *since, *advice]
 
 
-def _section(heading: str, items: list[list[str]]) -> str:
+def _items(problems: Iterable[Problem], lines: Callable[[Incident], list[str]] = _details) -> list[list[str]]:
+    return [lines(incident) for incident in incidents(problems)]
+
+
+def _fitted(sections: _Sections, size: int) -> str:
+    """All sections lose their last and least harmful items until the text fits."""
+    for most in range(_LISTED_MAX, 0, -1):
+        text = "".join(_section(heading, items, most) for heading, items in sections.items() if items)
+        if size_of(text) <= size:
+            return text
+    return clipped(text, size - 4) + "\n\n"
+
+
+def _section(heading: str, items: list[list[str]], most: int) -> str:
     """A name cannot begin a line of its own, because all control characters are escaped."""
-    more = [[f"There are {len(items) - _LISTED_MAX} more."]] if len(items) > _LISTED_MAX else []
-    shown = ("  " + "\n    ".join(map(printable, lines)) + "\n" for lines in items[:_LISTED_MAX] + more)
-    return f"{heading}:\n{''.join(shown)}\n"
-
-
-def _shortened(title: str) -> str:
-    return title if len(title) <= _TITLE_MAX else f"{title[: _TITLE_MAX - 3]}..."
+    more = [[f"There are {len(items) - most} more."]] if len(items) > most else []
+    shown = ([clipped(printable(line[:_LINE_MAX]), _LINE_MAX) for line in lines] for lines in items[:most] + more)
+    return f"{heading}:\n" + "".join("  " + "\n    ".join(lines) + "\n" for lines in shown) + "\n"
 
 
 def _span(problem: Problem, until_unix_s: int) -> str:

@@ -9,7 +9,8 @@ Every node follows all problems, so that any of them can take over the reporting
 - A problem that keeps returning is due when its appearances add up to `EARLY_S`.
 - After `NEGLECT_S`, any node makes a problem due. The reporter may have restarted, or may not see the problem.
 - An event is resolved when all its problems have been absent for `CLEAR_S`. If some of them last, the others are
-  resolved after `RECENT_S`. A problem whose state is unknown is not absent.
+  resolved after `RECENT_S`. Only time in which some node could have seen the problem counts (`evidence.py`).
+- A resolution or a reminder waits while a new problem is present, so that no message leaves out the worst news.
 - What was reported several times in a day must be absent for much longer (`HOLD_S`). This bounds a flapping fault.
 - A failover joins the message about its cause, or the one that resolves the open event. Otherwise it is sent alone.
 """
@@ -20,7 +21,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from hactl.cluster.problems import NODE_UNREACHABLE
+from hactl.notify.evidence import Coverage, is_superseded
 from hactl.notify.ledger import Ledger, SeenProblem
+from hactl.problems.kinds import kind_by_code
 from hactl.protocol.history import HistoryEntry
 
 LOOK_S = 2.0
@@ -51,11 +54,14 @@ class Overview:
     unserved: Collection[str] = ()
     """The started volumes that are not served, as far as this node knows."""
     in_transit: bool = False
-    silent: Collection[str] = ()
-    """The nodes whose own problems are unknown."""
+    coverage: Coverage = field(default_factory=Coverage)
 
-    def hides(self, sighting: SeenProblem) -> bool:
-        return not self.quorum or sighting.observer in self.silent or sighting.problem.volume in self.unserved
+    def supersedes(self, sighting: SeenProblem) -> bool:
+        return is_superseded(sighting.problem, (each.problem for each in self.sightings.values()))
+
+    def disproves(self, sighting: SeenProblem) -> bool:
+        """Returns whether the problem is known to be absent."""
+        return self.quorum and self.coverage.includes(sighting) and not self.supersedes(sighting)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +138,7 @@ class NotifyPolicy:
         self._absent_s = {
             key: self._absent_s.get(key, -step_s) + step_s
             for key, sighting in ledger.open.items()
-            if key not in now.sightings and not now.hides(sighting)
+            if key not in now.sightings and now.disproves(sighting)
         }
         untold = (entry.id for entry in now.failovers if entry.id not in ledger.failovers)
         self._waited_s = {ident: self._waited_s.get(ident, -step_s) + step_s for ident in untold}
@@ -160,6 +166,9 @@ class NotifyPolicy:
                 for key, episode in untold.items()
                 if episode.recurs or (key in now.sightings and (overdue or not episode.sighting.problem.planned))
             }
+        present = (sighting.problem for key, sighting in now.sightings.items() if key not in ledger.open)
+        if not begun and not all(problem.planned for problem in present):
+            return None
         resolved = {} if flaps and is_recent else self._resolved(now, ledger)  # It may be a symptom of the open event.
         news = News(begun=begun, resolved=resolved, failovers=failovers)
         reminds = bool(ledger.open.keys() & now.sightings.keys()) and abs(now.unix_s - ledger.sent_unix_s) >= DAY_S
@@ -173,6 +182,9 @@ class NotifyPolicy:
             if episode.unplanned_s >= NEGLECT_S and key not in ledger.open and key not in ledger.owed
         }
 
+    def _is_gone(self, key: str, ledger: Ledger) -> bool:
+        return self._absent_s.get(key, -1) >= kind_by_code(ledger.open[key].problem.code).found_within_s
+
     def _resolved(self, now: Overview, ledger: Ledger) -> dict[str, int]:
         """Events that end at about the same time share a message."""
         events: dict[int, list[str]] = {}
@@ -180,7 +192,7 @@ class NotifyPolicy:
             events.setdefault(sighting.unix_s, []).append(key)
         ended: dict[str, float] = {}
         for keys in events.values():
-            absent = {key: self._absent_s[key] for key in keys if key in self._absent_s}
+            absent = {key: self._absent_s[key] for key in keys if self._is_gone(key, ledger)}
             wait_s = max(CLEAR_S if len(absent) == len(keys) else RECENT_S, _hold_s(absent, now, ledger))
             if absent and min(absent.values()) >= wait_s:
                 ended |= absent

@@ -8,9 +8,14 @@ from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest
 from hactl.protocol.nodes import DirectiveIssued
 
 MAIL, WEBHOOK, HEARTBEAT = "mail", "webhook", "heartbeat"
-DELIVERY_S = 30.0
+DELIVERY_S = 30
+"""A server must be ready for the message within this time."""
+CONFIRM_S = 600
+"""A mail server may take this long to answer the end of a message (RFC 5321, 4.5.3.2.6)."""
+ATTEMPT_S = CONFIRM_S + 2 * DELIVERY_S
 NOTIFY_SUBJECT = "notify "
 """The subjects of the directives with the settings and the ledgers begin with this."""
+SETTINGS = f"{NOTIFY_SUBJECT}settings"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,6 +27,20 @@ class SetNotifications(RootRequest[DirectiveIssued]):
 
     def history_text(self) -> str:
         return self.VERB if self.private else "remove-notifications"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison(Payload):
+    differs: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CompareNotifications(RootRequest[Comparison]):
+    """Asks whether `SetNotifications` would change anything. It needs root, because it could test a password."""
+
+    VERB = "compare-notifications"
+    IN_HISTORY = False
+    private: str = field(default="", repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +66,7 @@ class SendTestMessages(RootRequest[tuple[DeliveryRow, ...]]):
     """Makes every node use every channel once."""
 
     VERB = "test-notifications"
-    WITHIN_S = DELIVERY_S + 10
+    WITHIN_S = ATTEMPT_S + 10
     IN_HISTORY = False
 
 
@@ -56,6 +75,12 @@ class Delivery:
     accepted: bool
     trouble: str = ""
     """Why it failed, or which recipients of an accepted message were refused."""
+    unconfirmed: bool = False
+    """It was not accepted, but may have arrived."""
+    deferred: bool = False
+    """The server has asked for a later attempt, at least for one recipient."""
+    refused: tuple[str, ...] = ()
+    """The recipients that an accepted mail has not reached."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +89,7 @@ class DeliverNotice(RootRequest[Delivery]):
 
     VERB = "deliver"
     RUNS_ON = Place.NODE
-    WITHIN_S = DELIVERY_S + 5
+    WITHIN_S = ATTEMPT_S + 5
     IN_HISTORY = False
     node: str = ""
     channel: str

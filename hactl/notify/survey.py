@@ -9,13 +9,15 @@ from dataclasses import dataclass, field, replace
 from hactl.cluster.history.store import TAKEOVER
 from hactl.cluster.messages import ProblemReport
 from hactl.node import Node
+from hactl.notify.evidence import Coverage
 from hactl.notify.ledger import SeenProblem
 from hactl.notify.policy import DAY_S, LOOK_S, Overview
 from hactl.problems import Problem
 from hactl.protocol.codec import convert
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.phases import VolumePhase
-from hactl.protocol.status import ClusterStatus, Wanted
+from hactl.protocol.status import ClusterStatus, VolumeState, Wanted
+from hactl.volume.problems.service import VOLUME_UNKNOWN
 
 STEADY_S = 2.5 * LOOK_S
 """A node that has just returned still reports what it saw while it was cut off."""
@@ -26,10 +28,9 @@ def keyed(problems: Iterable[Problem]) -> dict[str, ProblemReport]:
     found: dict[str, ProblemReport] = {}
     for problem in problems:
         report = convert(ProblemReport, problem)
-        key = " ".join([report.code, report.volume or "-", *report.nodes])
-        if (first := found.get(key)) is not None:
+        if (first := found.get(report.key)) is not None:
             report = replace(first, text=f"{first.text}; {report.text}", planned=first.planned and report.planned)
-        found[key] = report
+        found[report.key] = report
     return found
 
 
@@ -87,5 +88,18 @@ class ProblemSurvey:
             unserved={volume.name for volume in started if not volume.is_served}
             | {volume.name for volume in state.missing_volumes},
             in_transit=any(volume.in_transit or volume.state == VolumePhase.RECLAIMING for volume in started),
-            silent={member.name for member in state.nodes} - {me, *steady},
+            coverage=self._coverage(state, sharing={me, *steady}),
+        )
+
+    def _coverage(self, state: ClusterStatus, sharing: set[str]) -> Coverage:
+        nodes = {member.name for member in state.nodes}
+        heard = {name for name, report in self.node.facts().working() if report and not report.scanning}
+        heard |= {member.name for member in state.nodes if member.votes_only and member.reachable}
+        volumes = {volume.name for volume in state.volumes} | {volume.name for volume in state.missing_volumes}
+        doubted = {problem.volume for problem in state.problem_details if problem.code == VOLUME_UNKNOWN.code}
+        # A primary begins its chores after the grace period, and knows the space after its first inspection.
+        serving = (volume for volume in state.volumes if volume.state == VolumeState.SERVING and volume.space)
+        checked = {volume.name for volume in serving if not volume.in_transit and volume.name not in doubted}
+        return Coverage(
+            nodes=nodes, unheard=nodes - heard, silent=nodes - sharing, volumes=volumes, unchecked=volumes - checked
         )

@@ -23,7 +23,8 @@ SILENCE_S = 50
 FLAP_S, DOWN_S, UP_S = 300, 10, 10
 POSTFIX = """
 postconf myhostname=mail.example.org mydestination=example.org inet_interfaces=all inet_protocols=ipv4 \
-    home_mailbox=Maildir/ smtpd_peername_lookup=no alias_maps= local_recipient_maps= biff=no
+    home_mailbox=Maildir/ smtpd_peername_lookup=no alias_maps= local_recipient_maps= biff=no \
+    smtpd_helo_restrictions=reject_non_fqdn_helo_hostname smtpd_sender_restrictions=reject_non_fqdn_sender
 postfix stop || true
 postfix start
 """
@@ -123,7 +124,9 @@ def test_the_primary_is_killed(lab, inbox):
     lab.hosts["c1"].sh("echo after >/mnt/v1/note && sync", timeout_s=FIRST_S)
     subject, text = inbox.first()
     new = server(lab)
-    assert subject == f"volume v1 failed over from {old.name} to {new.name}; node {old.name}: unreachable"
+    worst, _, moved = subject.partition("; ")
+    assert f"its data is only on {new.name}" in worst and f"node {old.name}: unreachable" in worst
+    assert moved == f"volume v1 failed over from {old.name} to {new.name}"
     pause_ms = [entry["stall_ms"] for entry in history(new) if entry["kind"] == "takeover"][-1]
     assert f"Clients of v1 paused for {pause_ms / 1000:.1f} s." in text and "Next: switch it on" in text
     inject("power-on", old)
@@ -138,7 +141,7 @@ def test_the_leader_is_killed(lab, inbox):
     inbox.began_s = time.monotonic()
     inject("kill", leader)
     subject, text = inbox.first()
-    assert subject == f"node {leader.name}: unreachable" and "Clients are served normally." in text
+    assert f"node {leader.name}: unreachable" in subject and "Clients are served normally." in text
     inject("power-on", leader)
     inbox.resolved()
 
@@ -147,7 +150,7 @@ def test_two_hosts_are_killed(lab, inbox):
     killed = [lab.hosts["n1"], lab.hosts["n2"]]
     in_parallel(lambda host: inject("kill", host), killed)
     subject, text = inbox.first()
-    assert subject.startswith("no quorum") and "all clients are waiting" in text and "Seen from n3" in text
+    assert "no quorum" in subject and "all clients are waiting" in text and "Seen from n3" in text
     assert "Next: bring n1 and n2 back" in text
     in_parallel(lambda host: inject("power-on", host), killed)
     assert "Clients or their data were affected for up to" in inbox.resolved()
@@ -158,7 +161,7 @@ def test_a_disk_fails(lab, inbox):
     inject("fail-disk", primary)
     lab.hosts["c1"].sh("echo disk >/mnt/v1/note && sync", timeout_s=FIRST_S)
     subject, text = inbox.first()
-    assert subject.startswith(f"volume v1: leg {primary.name}:/dev/") and "its data is only on" in text
+    assert f"leg {primary.name}:/dev/" in subject and "its data is only on" in text
     inject("mend-disk", primary)
     inbox.resolved()
 
@@ -174,12 +177,15 @@ def test_a_volume_fills_up(lab, inbox):
     inbox.resolved()
 
 
-def test_a_backup_fails(lab, inbox):
-    node = lab.hosts["n3"]
-    node.sh("echo s3cret >password; hactl volume backup set-restic v1 /absent --password-file password", timeout_s=60)
+def test_a_backup_fails_and_a_move_does_not_resolve_that(lab, inbox):
+    node, setting = lab.hosts["n3"], "hactl volume backup set-restic v1 /absent --password-file password --no-probe"
+    node.sh(f"echo s3cret >password; {setting}", timeout_s=60)
     inbox.began_s = time.monotonic()
     subject, text = inbox.first()
-    assert subject.startswith("volume v1: its restic backup has failed") and "hactl volume backup show v1" in text
+    assert subject.startswith("volume v1: its restic backup has failed") and "`hactl volume backup " in text
+    node.sh("hactl volume move v1", timeout_s=120)
+    time.sleep(SILENCE_S)
+    assert inbox.subjects() == [subject]
     node.sh("hactl volume backup remove v1 restic", timeout_s=60)
     inbox.resolved()
 

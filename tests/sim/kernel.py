@@ -16,7 +16,7 @@ from fencing.errors import PortError
 from fencing.testing.fake import FakeLabels
 from fs.errors import Busy, NotPossible
 from fs.health.faults import ServiceCheck, ServiceFault
-from fs.model import GateMessages, GraceStatus, LinkAnswers, VolumeSpec
+from fs.model import GateMessages, GraceStatus, LinkAnswers, Usage, VolumeSpec
 from fs.nfs.load.hangs import HUNG_AFTER_S, LOOK_EVERY_S
 from tests.hactl.volume.fake_service import FakeService
 
@@ -486,8 +486,8 @@ class SimVolumeService(FakeService):
     def load(self) -> None:
         return None
 
-    def usage(self) -> None:
-        return None
+    def usage(self) -> Usage:
+        return Usage(size_bytes=1 << 30, free_bytes=1 << 29, files_free=1 << 20, errors=0, mirror=(0, 0))
 
     def after_grace(self) -> None:
         """The simulation has no snapshot pool."""

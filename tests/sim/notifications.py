@@ -10,7 +10,7 @@ import json
 import logging
 import random
 import selectors
-from collections import Counter
+from collections import Counter, defaultdict
 from contextvars import ContextVar
 from dataclasses import replace
 from itertools import count
@@ -18,12 +18,14 @@ from pathlib import Path
 from types import SimpleNamespace as Fake
 from unittest.mock import patch
 
+from hactl.api.status.problems import CHECKS  # noqa: F401 (It fills the catalogue of kinds.)
 from hactl.background import Background, JobOwner
 from hactl.config.directive_store import Directives
 from hactl.errors import NoAnswer
 from hactl.notify import courier
-from hactl.notify.courier import DELIVERY_S, Delivery
-from hactl.notify.driver import SETTINGS, Notifier
+from hactl.notify.driver import Notifier
+from hactl.notify.problems import undelivered
+from hactl.notify.requests import DELIVERY_S, SETTINGS, Delivery
 from hactl.notify.settings import NotifySettings
 from hactl.notify.survey import ProblemSurvey
 from hactl.problems import Problem
@@ -35,8 +37,11 @@ from .parallel import print_counts
 EPOCH_S = 1_800_000_000
 MINUTE_S = 60
 STORM_S, CALM_S = 400, 1500
-MESSAGES_MAX = 50
-MAIL = NotifySettings(recipients=("a@example.org",), since_unix_s={"mail": EPOCH_S})
+MESSAGES_MAX = 60
+IMPAIRED = "service-impaired"
+VOLUME_FAULTS = ("backup-failed", "volume-almost-full", "volume-full", IMPAIRED)
+FIRST, SECOND = "a@example.org", "b@example.org"
+MAIL = NotifySettings(recipients=(FIRST, SECOND), since_unix_s={"mail": EPOCH_S})
 _running: ContextVar[Member] = ContextVar("the node whose code runs")
 
 
@@ -64,18 +69,22 @@ def problem(code, volume=None, nodes=(), **more):
 
 class Member:
     """One host. Its directives and its history are on its disk, and all else is lost when hactld ends. A blind one
-    cannot look for problems."""
+    cannot look for problems. Its reports carry its `faults`, and only its own status has the `local` ones."""
 
     def __init__(self, model, number, is_blind=False):
         self.model, self.name, self.is_blind = model, f"n{number}", is_blind
-        self.is_up, self.side, self.mail, self.local = True, 0, "works", {}
+        self.is_up, self.side, self.mail, self.local, self.faults = True, 0, "works", {}, {}
         self.config = Fake(me=self.name, number=number, cluster=Fake(name="sim"))
         self.clock = Fake(monotonic_s=model.now_s, unix_ms=lambda: (EPOCH_S + model.now_s() + number) * 1000)
-        self.view, self.entries = Fake(term=1), {}
+        self.releases, self.entries = Fake(differing=lambda names: {}), {}
         self.history = Fake(known=lambda: tuple(self.entries), entry=self.entries.get)
         self.directives = Directives(Path("/nonexistent"), None)
         self.directives.learn({SETTINGS: replace(model.settings.stored(), term=1)})
         self.notifier = None
+
+    @property
+    def view(self):
+        return Fake(term=1, quorum=self.has_quorum())
 
     def start(self):
         self.background, self.reports, self.onsets = Background(), {}, Onsets()
@@ -106,22 +115,28 @@ class Member:
 
     def facts(self):
         working = [(other.name, self.reports.get(other.name)) for other in self.reachable() if other.notifier]
-        return Fake(working=lambda: working)
+        orders = Fake(directives=self.directives.known)
+        return Fake(working=lambda: working, orders=orders, nodes=[row.name for row in self.model.rows])
 
     def has_quorum(self):
         return 2 * len(self.reachable()) > len(self.model.members)
 
     def problems(self):
         reachable, found = self.reachable(), [*self.local.values()]
-        found += self.model.faults.values() if self.has_quorum() else [problem("no-quorum", severity="critical")]
+        if self.has_quorum():
+            found += (each for each in self.model.faults.values() if not each.volume)
+            found += self.model.volume.problems() if self.model.volume.is_checked() else ()
+        else:
+            found.append(problem("no-quorum", severity="critical"))
         for other in self.model.members:
             if other not in reachable or not other.notifier:
                 found.append(problem("daemon-down" if other in reachable else "node-unreachable", nodes=(other.name,)))
+            else:
+                found += other.faults.values()
         return found
 
     def undelivered(self):
-        failures = self.notifier.failures()
-        return [problem("notification-failed", nodes=(self.name,), text=text, local=True) for text in failures]
+        return [*undelivered(Fake(facts=self.facts()))]
 
     def state(self):
         quorum, reachable = self.has_quorum(), self.reachable()
@@ -131,8 +146,8 @@ class Member:
             quorum=quorum,
             leader=reachable[self.model.election % len(reachable)].name if quorum else None,
             problem_details=found,
-            nodes=self.model.members,
-            volumes=(),
+            nodes=self.model.rows,
+            volumes=[self.model.volume.row()],
             missing_volumes=(),
         )
 
@@ -155,23 +170,68 @@ class Member:
         raise NoAnswer(f"{name} did not answer")
 
 
+class Volume:
+    """Only its primary sees its faults, and a new one needs `check_s` for that."""
+
+    def __init__(self, model):
+        self.model, self.primary, self.is_stopped = model, model.members[-1], False
+        self.check_s = self.checked_s = 0
+
+    def move(self, member):
+        self.primary, self.checked_s = member, self.model.now_s() + self.check_s
+
+    def is_served(self):
+        return not self.is_stopped and self.primary.notifier and self.primary.has_quorum()
+
+    def is_checked(self):
+        return self.is_served() and self.model.now_s() >= self.checked_s
+
+    def tend(self):
+        if not self.is_served():
+            self.move(next((each for each in self.model.members if each.notifier and each.has_quorum()), self.primary))
+
+    def problems(self):
+        """As in the shipped checks, a full volume is not almost full, and an impaired service names the primary."""
+        found = [each for each in self.model.faults.values() if each.volume]
+        hidden = "volume-almost-full" if any(each.code == "volume-full" for each in found) else None
+        named = (replace(each, nodes=(self.primary.name,)) if each.code == IMPAIRED else each for each in found)
+        return [each for each in named if each.code != hidden]
+
+    def row(self):
+        wanted, state = "stopped" if self.is_stopped else "started", "serving" if self.is_served() else "down"
+        space = self.model.now_s() >= self.checked_s
+        return Fake(name="v1", wanted=wanted, state=state, is_served=self.is_served(), in_transit=False, space=space)
+
+
 class Model:
     def __init__(self, nodes=3, blind=(), settings=MAIL):
         self.now_s, self.settings = asyncio.get_running_loop().time, settings
         self.members = [Member(self, number, number in blind) for number in range(1, nodes + 1)]
         self.faults, self.election, self.failovers = {}, 0, []
-        self.received, self.requests = [], []
-        """The mail, and the requests to URLs, each with its time."""
+        self.rows, self.volume = [Fake(name=each.name, votes_only=False) for each in self.members], Volume(self)
+        self.slow_s = 150
+        self.received, self.second, self.requests = [], [], []
+        """The mail of the first and of the second recipient, and the requests to URLs, each with its time."""
         for member in self.members:
             member.start()
 
     async def deliver(self, channel, settings, notice):
-        state = _running.get().mail if channel == "mail" else "works"
+        """A slow server has the mail before it answers, and a mute one never answers. Only the second recipient is
+        greylisted."""
+        state, plain = _running.get().mail if channel == "mail" else "works", json.loads(notice)
         await asyncio.sleep(DELIVERY_S if state == "hangs" else 1)
-        if state != "works":
+        if state in ("refuses", "hangs"):
             return Delivery(accepted=False, trouble=state)
-        (self.received if channel == "mail" else self.requests).append((self.now_s(), json.loads(notice)))
-        return Delivery(accepted=True)
+        inboxes = {FIRST: self.received, SECOND: self.second} if channel == "mail" else {FIRST: self.requests}
+        wanted = (plain or {}).get("to", inboxes)
+        refused = tuple(name for name in wanted if name == SECOND and state == "greylists")
+        for name in {*wanted} - {*refused}:
+            inboxes[name].append((self.now_s(), plain))
+        if refused:
+            return Delivery(accepted=FIRST in wanted, trouble=state, deferred=True, refused=refused)
+        if state in ("slow", "mute"):
+            await asyncio.sleep(self.slow_s)
+        return Delivery(accepted=False, trouble=state, unconfirmed=True) if state == "mute" else Delivery(accepted=True)
 
     def fail_over(self, member):
         unix_ms = round(member.clock.unix_ms())
@@ -184,11 +244,13 @@ class Model:
         """Reports, directives and the history travel once a second."""
         for _ in range(seconds):
             each_second()
+            self.volume.tend()
             running = [member for member in self.members if member.notifier]
             for sender in running:
+                sender.reports[sender.name] = Fake(scanning=False)
                 for receiver in running:
                     if receiver is not sender and receiver.side == sender.side:
-                        receiver.reports[sender.name] = Fake(problems=sender.notifier.survey.shared)
+                        receiver.reports[sender.name] = Fake(problems=sender.notifier.survey.shared, scanning=False)
                         if receiver.directives.known != sender.directives.known:
                             receiver.directives.learn(sender.directives.known)
                         receiver.entries.update(sender.entries)
@@ -219,10 +281,14 @@ class Storm:
 
     def __init__(self, model, dice):
         self.model, self.dice, self.struck = model, dice, Counter()
-        self.kinds = ["problem", "problem", "local", "flap", "failover"]
-        self.kinds += dice.sample(["crash", "restart", "partition", "election", "mail", "mail"], dice.randint(0, 6))
+        self.kinds = ["problem", "volume", "volume", "node", "local", "flap", "failover"]
+        more = ["crash", "restart", "partition", "election", "mail", "mail", "move", "stop"]
+        self.kinds += dice.sample(more, dice.randint(0, len(more)))
+        model.volume.check_s = dice.choice((0, 5, 45))
         self.timers, self.serial, self.busy = [], count(), set()
         self.since, self.obligations, self.seen_s = {}, [], {}
+        self.true_s = defaultdict(set)
+        """The seconds in which each fault existed, whether or not any node could see it."""
 
     def after(self, seconds, action):
         self.timers.append((self.model.now_s() + seconds, action))
@@ -247,7 +313,15 @@ class Storm:
 
         match kind:
             case "problem":
-                fault(model.faults, problem(code, volume=dice.choice(("v1", None))), seconds)
+                fault(model.faults, problem(code), seconds)
+            case "volume":
+                fault(model.faults, problem(dice.choice(VOLUME_FAULTS), volume="v1"), 2 * seconds)
+            case "node":
+                fault(member.faults, problem("node-unfit", nodes=(member.name,)), 2 * seconds)
+            case "move" if member.notifier and member.has_quorum():
+                model.volume.move(member)
+            case "stop":
+                setting(model.volume, "is_stopped", True, False)
             case "local":
                 fault(member.local, problem(code, nodes=(member.name,), local=True), seconds)
             case "flap":
@@ -268,7 +342,7 @@ class Storm:
             case "election":
                 model.election += 1
             case "mail":
-                state = dice.choice(("refuses", "hangs"))
+                state = dice.choice(("refuses", "hangs", "slow", "mute", "greylists"))
                 for each in dice.choice(([member], model.members)):
                     setting(each, "mail", state, "works")
 
@@ -280,45 +354,62 @@ class Storm:
         for _, action in due:
             action()
         since = {}
+        self.model.volume.tend()
         for member in self.model.members:
-            self.seen_s |= {found.identity: now_s for found in member.problems() if member.notifier}
+            for found in (*self.model.faults, *member.faults, *member.local):
+                self.true_s[found.key].add(round(now_s))
+            self.seen_s |= {found.key: now_s for found in member.problems() if member.notifier}
         for member in self.model.members:
             able = [each for each in member.reachable() if each.notifier and not each.is_blind and each.mail == "works"]
             for found in member.problems() if member.notifier and not member.is_blind and able else ():
-                key = member.jobs, found.identity
+                key = member.jobs, found.key
                 since[key] = self.since.get(key, now_s)
                 if round(now_s - since[key]) == MINUTE_S:
-                    self.obligations.append((found.identity, since[key]))
+                    self.obligations.append((found.key, since[key]))
         self.since = since
 
 
-def mentions(model, identity):
+def mentions(model, key):
     """Returns the time of each message about the problem, with the state that it gave it."""
     found = ((at_s, each) for at_s, notice in model.received for each in notice["problems"])
-    return [(at_s, each["state"]) for at_s, each in found if _identity(each) == identity]
+    return [(at_s, each["state"]) for at_s, each in found if _key(each) == key]
 
 
-def _identity(plain):
-    return plain["code"], plain["volume"], tuple(plain["nodes"])
+def _key(plain):
+    return problem(plain["code"], plain["volume"], plain["nodes"]).key
+
+
+def check_evidence(model, storm):
+    """News of a returning fault need a few seconds to reach the node that writes the message."""
+    for _, notice in model.received:
+        written_s = notice["unix_s"] - EPOCH_S - int(notice["node"][1:])
+        for each in (each for each in notice["problems"] if each["state"] == "resolved"):
+            lasted_s = storm.true_s[key := _key(each | {"nodes": ()} if each["code"] == IMPAIRED else each)]
+            assert lasted_s.isdisjoint(range(written_s - 25, written_s - 5)), f"{key} was resolved at {written_s} s"
+        is_bad = any(each["state"] == "new" for each in notice["problems"]) or notice["failovers"]
+        assert not (is_bad and notice["title"].startswith("sim: resolved")), f"{notice['title']} hides worse news"
 
 
 def check(model, storm):
+    check_evidence(model, storm)
     is_smooth = not storm.struck.keys() & {"crash", "restart", "partition", "mail"}
-    for identity, since_s in storm.obligations:
-        told = mentions(model, identity)
+    for key, since_s in storm.obligations:
+        told = mentions(model, key)
         was_open = [state for at_s, state in told if at_s <= since_s][-1:] in (["new"], ["open"])
         until_s = since_s + (MINUTE_S if is_smooth else STORM_S + CALM_S)
         is_told = any(since_s < at_s <= until_s and state != "resolved" for at_s, state in told)
-        assert was_open or is_told, f"{identity} lasted a minute from {since_s:.0f} s, and has only {told}"
+        assert was_open or is_told, f"{key} lasted a minute from {since_s:.0f} s, and has only {told}"
     told_failovers = Counter(each["unix_ms"] for _, notice in model.received for each in notice["failovers"])
     assert told_failovers.keys() == set(model.failovers), "a failover was not reported"
-    for identity in {_identity(each) for _, notice in model.received for each in notice["problems"]}:
-        states = [state for _, state in mentions(model, identity) if state != "open"]
-        assert states[-1] == "resolved", f"{identity} was not reported as resolved"
-        resolved_s = [at_s for at_s, state in mentions(model, identity) if state == "resolved"]
+    for key in {_key(each) for _, notice in model.received for each in notice["problems"]}:
+        states = [state for _, state in mentions(model, key) if state != "open"]
+        assert states[-1] == "resolved", f"{key} was not reported as resolved"
+        resolved_s = [at_s for at_s, state in mentions(model, key) if state == "resolved"]
         if is_smooth and "election" not in storm.struck:
-            assert all(at_s < storm.seen_s[identity] + 2 for at_s in resolved_s[:-1]), f"{identity} was told again"
-            assert states == ["new", "resolved"] * (len(states) // 2), f"{identity} has duplicates: {states}"
+            assert all(at_s < storm.seen_s[key] + 2 for at_s in resolved_s[:-1]), f"{key} was told again"
+            assert states == ["new", "resolved"] * (len(states) // 2), f"{key} has duplicates: {states}"
+    last = [notice["title"] for _, notice in model.received[-1:]]
+    assert all(any(title == notice["title"] for _, notice in model.second) for title in last), "a recipient lacks mail"
     assert not any(member.undelivered() for member in model.members)
 
 
@@ -334,7 +425,7 @@ def run_seed(seed):
         await model.run(MINUTE_S, storm.tick)
         for _ in range(2 * 86_400 // MINUTE_S):  # A fault that has flapped is resolved after up to a day.
             ledger = (able := model.members[-1].notifier)._ledger(able._channels["mail"])
-            if not (ledger.open or ledger.owed or len(ledger.failovers) < len(model.failovers)):
+            if not (ledger.open or ledger.owed or ledger.deferred or len(ledger.failovers) < len(model.failovers)):
                 break
             assert len(model.received) < MESSAGES_MAX, "the messages do not end"
             await model.run(MINUTE_S)

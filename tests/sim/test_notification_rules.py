@@ -6,10 +6,12 @@ import pytest
 
 from hactl.notify import driver, policy
 from hactl.notify.ledger import Ledger
+from hactl.notify.requests import SendTestMessages
 
 from .notifications import EPOCH_S, MAIL, mentions, play, problem, run_seed
 
 FULL, SICK = problem("volume-full", "v1", severity="critical"), problem("leg-sick", "v1")
+BACKUP = problem("backup-failed", "v1")
 HOUR_S, DAY_S = 3600, 86_400
 ALL_CHANNELS = replace(
     MAIL,
@@ -21,6 +23,10 @@ ALL_CHANNELS = replace(
 
 def story(**options):
     return lambda coroutine: lambda: play(coroutine, **options)
+
+
+def titles(model):
+    return [notice["title"].removeprefix("sim: ") for _, notice in model.received]
 
 
 async def lasting(model, found, seconds):
@@ -49,7 +55,7 @@ async def test_the_symptoms_of_a_lost_primary_are_one_message_and_their_end_is_a
     await lasting(model, problem("node-joining", nodes=("n1",)), 25)
     await model.run(900)
     (at_s, first), (_, second) = model.received
-    assert at_s < 45 and first["title"] == "sim: volume v1 failed over from n1 to n2; node n1: node-unreachable"
+    assert at_s < 45 and first["title"] == "sim: node n1: node-unreachable; volume v1 failed over from n1 to n2"
     assert "Clients of v1 paused for 1.2 s." in first["text"] and "Next: repair it" in first["text"]
     assert [(each["code"], each["state"]) for each in second["problems"]] == [
         ("node-unreachable", "resolved"),
@@ -127,10 +133,151 @@ async def test_a_problem_is_not_resolved_while_its_state_is_unknown(model):
     n3.side = 1
     n3.mail = "refuses"
     await model.run(HOUR_S // 3)
-    assert [state for _, state in mentions(model, (found.code, None, ("n3",)))] == ["new"]
+    assert [state for _, state in mentions(model, found.key)] == ["new", "open"]
+    assert "no node can check it now:\n  node n3: task-failing" in model.received[-1][1]["text"]
     n3.side, n3.local = 0, {}
     await model.run(60)
     assert model.kinds() == ["problem", "problem", "resolved"]
+
+
+@story()
+async def test_a_failed_backup_is_not_resolved_by_a_move_a_stop_or_the_death_of_its_primary(model):
+    n1, n2, _ = model.members
+    model.faults[BACKUP], model.volume.check_s = BACKUP, 100
+    await model.run(60)
+    model.volume.move(n1)
+    await model.run(200)
+    model.volume.is_stopped = True
+    await model.run(200)
+    model.volume.is_stopped = False
+    await model.run(200)
+    n1.is_up = False
+    n1.stop()
+    model.fail_over(n2)
+    await model.run(200)
+    lost = "node n1: node-unreachable; volume v1 failed over from n1 to n2"
+    assert titles(model) == ["volume v1: backup-failed", lost]
+    del model.faults[BACKUP]
+    await model.run(40)
+    assert titles(model)[2:] == ["still wrong: node n1: node-unreachable; resolved: volume v1: backup-failed"]
+
+
+@story()
+async def test_a_resolution_waits_for_worse_news_that_are_not_due_yet(model):
+    await lasting(model, BACKUP, 60)
+    await model.run(25)
+    model.members[1].is_up = False
+    model.members[1].stop()
+    await model.run(60)
+    assert titles(model) == ["volume v1: backup-failed", "node n2: node-unreachable"]
+    assert "Resolved:\n  volume v1: backup-failed" in model.received[1][1]["text"]
+
+
+@story()
+async def test_a_lasting_critical_problem_leads_the_subject_of_a_new_warning(model):
+    model.faults[FULL] = FULL
+    await model.run(60)
+    await lasting(model, BACKUP, 60)
+    assert titles(model)[1] == "still wrong: volume v1: volume-full; new: volume v1: backup-failed"
+
+
+@story()
+async def test_the_problem_of_a_removed_node_is_closed_and_not_resolved(model):
+    n3 = model.members[2]
+    n3.is_up = False
+    n3.stop()
+    await model.run(60)
+    del model.members[2], model.rows[2]
+    await model.run(60)
+    assert titles(model) == ["node n3: node-unreachable", "closed: node n3: node-unreachable"]
+
+
+def serve_mail(model, state):
+    for member in model.members:
+        member.mail = state
+
+
+@pytest.mark.parametrize("slow_s", [25, 590])
+def test_a_slow_server_gets_each_message_once(slow_s):
+    async def slow(model):
+        model.slow_s = slow_s
+        serve_mail(model, "slow")
+        await lasting(model, FULL, 700)
+        await model.run(800)
+        assert model.kinds() == ["problem", "resolved"] and not model.members[0].undelivered()
+
+    play(slow)
+
+
+@story()
+async def test_a_new_problem_does_not_wait_for_the_answer_of_a_slow_server(model):
+    model.slow_s, model.faults[BACKUP] = 590, BACKUP
+    serve_mail(model, "slow")
+    await model.run(120)
+    await lasting(model, FULL, 60)
+    assert titles(model) == ["volume v1: backup-failed", "volume v1: volume-full"]
+
+
+def test_a_server_that_never_confirms_gets_three_copies_and_the_status_says_so(rare_looks):
+    async def mute(model):
+        serve_mail(model, "mute")
+        await lasting(model, FULL, 3 * HOUR_S)
+        assert model.kinds() == ["problem"] * 3 and model.members[0].undelivered()
+
+    play(mute, nodes=2)
+
+
+@story()
+async def test_a_greylisted_recipient_gets_its_mail_later_and_the_others_get_no_copy(model):
+    serve_mail(model, "greylists")
+    model.faults[FULL] = FULL
+    await model.run(300)
+    assert not model.second and not model.members[0].undelivered()
+    for member in model.members:
+        member.stop()
+        member.start()
+    model.election += 1
+    serve_mail(model, "works")
+    await model.run(900)
+    assert model.kinds() == [notice["kind"] for _, notice in model.second] == ["problem"]
+
+
+@story()
+async def test_a_later_mail_replaces_a_greylisted_one_and_names_it(model):
+    serve_mail(model, "greylists")
+    await lasting(model, FULL, 60)
+    await model.run(60)
+    serve_mail(model, "works")
+    await model.run(900)
+    [(_, notice)] = model.second
+    assert notice["kind"] == "resolved" and "UTC: sim: volume v1: volume-full\n" in notice["text"]
+
+
+@story()
+async def test_a_recipient_that_stays_deferred_becomes_a_problem(model):
+    serve_mail(model, "greylists")
+    await lasting(model, BACKUP, 1500)
+    assert titles(model) == ["volume v1: backup-failed", "a mail message was not delivered: greylists"]
+
+
+@story(settings=ALL_CHANNELS)
+async def test_an_undelivered_mail_is_resolved_by_a_delivery_and_not_by_another_sender(model):
+    def posted():
+        found = (each for _, notice in model.requests if notice for each in notice["problems"])
+        return [each["state"] for each in found if each["code"] == "notification-failed" and each["state"] != "open"]
+
+    serve_mail(model, "hangs")
+    model.faults[FULL] = FULL
+    await model.run(400)
+    model.members[0].stop()
+    model.members[0].start()
+    model.election += 1
+    await model.run(700)
+    assert posted() == ["new"]
+    serve_mail(model, "works")
+    model.members[2].spawn(model.members[2].notifier.test(SendTestMessages()))
+    await model.run(90)
+    assert posted() == ["new", "resolved"] and model.kinds().count("problem") == 1
 
 
 @story()
@@ -239,6 +386,9 @@ async def test_the_cluster_requests_the_heartbeat_url_once_a_minute_while_it_has
     [
         ("driver.ProblemSurvey.peers", lambda self: {}),
         ("policy._owed", lambda now, ledger: {}),
+        ("evidence.Coverage.includes", lambda self, seen: seen.observer not in self.silent),
+        ("evidence.Coverage.includes", lambda self, seen: seen.problem.volume not in self.unchecked),
+        ("policy.is_superseded", lambda problem, present: False),
         ("policy.LATE_S", 70),
         ("policy.NEGLECT_S", 7000),
         ("driver.merged", lambda directives, since_unix_s: Ledger(since_unix_s=since_unix_s)),
@@ -254,7 +404,7 @@ def test_the_seeds_find_a_planted_bug(monkeypatch, target, bug):
 
 @story()
 async def test_the_subject_names_the_sick_leg_although_its_effect_was_seen_first(model):
-    effect = problem("single-copy", "v1")
+    effect = problem("single-copy", "v1", cause=SICK.key)
     model.faults[effect] = effect
     await model.run(6)
     await lasting(model, SICK, 60)

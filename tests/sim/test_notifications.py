@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+from dataclasses import replace
 
 import pytest
 
+from hactl.backup.problems import BACKUP_FAILED
 from hactl.notify import courier
 from hactl.notify.driver import Notifier
-from hactl.notify.requests import GetNotifications, SendTestMessages, SetNotifications
+from hactl.notify.requests import CompareNotifications, GetNotifications, SendTestMessages, SetNotifications
 from hactl.notify.settings import NotifySettings
 from hactl.protocol.codec import encode
 from hactl.protocol.history import GetHistory
@@ -63,6 +65,32 @@ def test_every_node_sends_a_test_and_none_shows_the_password(cluster):
     assert "s3cret" not in str(files)
 
 
+def test_a_plan_and_a_change_agree_on_whether_the_settings_differ(cluster):
+    other = replace(SETTINGS, password="other").encode()
+    for private, differs in ((SET.private, False), (other, True), (other, False), ("", True), ("", False)):
+        assert cluster.call(cluster.n1, CompareNotifications(private=private)).differs == differs
+        assert cluster.call(cluster.n1, SetNotifications(private=private)).changed == differs
+    assert CompareNotifications.VERB not in repr(cluster.call(cluster.n1, GetHistory(kind="all")))
+
+
+@pytest.mark.sim
+def test_a_failed_backup_is_not_resolved_when_its_primary_dies_and_the_next_has_not_looked_yet(cluster, monkeypatch):
+    def failed(volume):
+        return [BACKUP_FAILED("its backup has failed")] if volume.served and volume.usage else []
+
+    for host in cluster.hosts.values():
+        context = host.daemon.node.volumes.node
+        context.checks = (*context.checks, failed)
+    cluster.run(25_000)
+    monkeypatch.setattr("hactl.volume.upkeep.primary.inspect", lambda volume: asyncio.sleep(0))
+    cluster.primary.crash()
+    cluster.run(50_000)
+    assert "backup-failed" not in problems(cluster.others[0])
+    first, second = cluster.mail
+    assert f"node {cluster.primary.name}: unreachable" in second["title"] and "resolved" not in json.dumps(second)
+    assert first["title"].endswith("its backup has failed") and "no node can check it now" in second["text"]
+
+
 def test_a_node_that_cannot_look_for_problems_fails_the_test(cluster):
     [notifier] = (each for each in cluster.hosts[3].daemon.node.features if isinstance(each, Notifier))
     notifier.state = lambda: 1 / 0
@@ -79,7 +107,7 @@ def test_a_killed_primary_is_one_message_and_its_return_another(cluster):
     cluster.run(60_000)
     lost = f"node {old.name}: unreachable"
     moved = f"volume v1 failed over from {old.name} to {cluster.server('v1').name}"
-    assert titles(cluster) == [f"{moved}; {lost}", f"resolved: {lost}"]
+    assert titles(cluster) == [f"{lost}; {moved}", f"resolved: {lost}"]
 
 
 @pytest.mark.sim
@@ -100,7 +128,7 @@ def test_a_planned_move_and_a_rolling_reboot_send_nothing_although_the_hosts_ret
     assert titles(cluster) == []
     cluster.hosts[3].crash()
     cluster.run(35_000)
-    assert titles(cluster)[0].endswith("node n3: unreachable")
+    assert "node n3: unreachable" in titles(cluster)[0]
 
 
 @pytest.mark.sim

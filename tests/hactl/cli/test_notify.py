@@ -1,5 +1,6 @@
 """What `hactl notify` sends to hactld, and what it refuses before that."""
 
+import json
 import shlex
 from types import SimpleNamespace
 
@@ -73,3 +74,11 @@ def test_the_test_fails_if_one_node_cannot_send(daemon):
     daemon["test-notifications"] = {"ok": True, "result": rows}
     result = run("notify", "test")
     assert result.exit_code == 1 and result.output.startswith("n1: mail sent\nn2: mail failed: no\\x1b\n")
+
+
+@pytest.mark.parametrize("words", [("set", "--mail", "root"), ("off",)])
+@pytest.mark.parametrize("differs", [False, True])
+def test_a_plan_only_compares(daemon, words, differs):
+    daemon["compare-notifications"] = {"ok": True, "result": {"differs": differs}}
+    result = json.loads(run("notify", *words, "--plan", "--json").stdout)
+    assert (result["changed"], result["would_change"]) == (False, differs)
