@@ -7,8 +7,9 @@ import logging
 import socket
 import sys
 
-from nodewatch._host import StartError, start_logging
+from nodewatch._host import start_logging
 from nodewatch._service import Service
+from nodewatch.config.cluster import StartError
 
 _log = logging.getLogger("nodewatch")
 

@@ -26,10 +26,6 @@ _FIELD_BYTES_MAX = 50_000
 _PRIORITY = 10
 
 
-class StartError(Exception):
-    """Node watch cannot start; the text says what to do."""
-
-
 def clock_ms() -> int:
     """This host's time since boot, suspension included: a host that slept must notice."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from nodewatch._host import StartError
 from nodewatch.config import keyring
+from nodewatch.config.cluster import StartError
 
 
 def read_keys(path: str, wanted: tuple[str, ...]) -> tuple[bytes, ...]:

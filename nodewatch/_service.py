@@ -22,10 +22,10 @@ from typing import Any
 
 from fs.shared.decode import structure
 from nodewatch import events as ev
-from nodewatch._host import StartError, clock_ms, enable_realtime, notify_systemd
+from nodewatch._host import clock_ms, enable_realtime, notify_systemd
 from nodewatch._key_file import read_keys
 from nodewatch.config._identity import record_node, this_node
-from nodewatch.config.cluster import COROSYNC, ClusterConfig, ConfigError, NodeConfig
+from nodewatch.config.cluster import COROSYNC, ClusterConfig, ConfigError, NodeConfig, StartError
 from nodewatch.config.parser import parse_config
 from nodewatch.config.text import BYTES_MAX, BadText, decoded
 from nodewatch.consensus._stable import StableFile, StableWriter

@@ -5,8 +5,6 @@ from __future__ import annotations
 import ipaddress
 from collections import Counter
 from collections.abc import Iterator
-from difflib import get_close_matches
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from hactl.config.notation import as_wwid
 from nodewatch.config.cluster import ClusterConfig
@@ -44,9 +42,13 @@ def misspelled_volumes(cluster: ClusterConfig) -> Iterator[str]:
 
 
 def unknown_zone(zone: str) -> str | None:
+    if zone == "UTC":  # Commands that read the configuration then need not import these modules.
+        return None
+    from difflib import get_close_matches
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
     try:
-        if zone != "UTC":
-            ZoneInfo(zone)
+        ZoneInfo(zone)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         known = available_timezones()
         nearest = get_close_matches(zone, known, n=1)

@@ -21,6 +21,10 @@ VOTERS = 7
 """They survive the loss of three. More would add heartbeats, and little else."""
 
 
+class StartError(Exception):
+    """Node watch cannot start; the text says what to do."""
+
+
 class ConfigError(Exception):
     """The operator can mend it. `line` counts from 1, 0 = the file as a whole; `action` says what to do."""
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from nodewatch._host import StartError
+from nodewatch.config.cluster import StartError
 from nodewatch.consensus import _reserved_file
 from nodewatch.consensus.stable import Stable, StableCorrupt, from_text, next_generation, to_text
 

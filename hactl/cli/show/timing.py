@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -16,12 +17,26 @@ from hactl.config.review import mistakes
 from hactl.config.settings import read_cluster
 from hactl.errors import HaError
 from hactl.protocol.client import call
+from hactl.protocol.codec import DaemonRequest, Payload
 from hactl.protocol.history import GetHistory, HistoryEntry
-from hactl.protocol.metrics import GetMetrics, NodeMetrics
-from hactl.protocol.status import GetStatus, VolumeStatus
+from hactl.protocol.status import ClusterStatus, GetStatus, VolumeStatus
 from nodewatch.config.cluster import COROSYNC, ClusterConfig
 from nodewatch.config.options import POWER
 from nodewatch.config.timing import Timing, TimingRow
+from nodewatch.ipc.details import FallbackView
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeModes(Payload):
+    """A part of `NodeMetrics`. Importing the types of its other fields would prolong the command by a fifth."""
+
+    status: ClusterStatus
+    quick: Mapping[str, bool]
+    fallbacks: FallbackView
+
+
+class _GetModes(DaemonRequest[NodeModes]):
+    VERB = "metrics"
 
 
 @click.command()
@@ -41,7 +56,7 @@ def timing(config: Path, json_wanted: bool) -> None:
     with suppress(HaError):
         rows += client_rows(call(GetStatus(), 2.0).volumes, call(GetHistory(), 5.0))
     with suppress(HaError):
-        rows += mode_rows(cluster.timing, call(GetMetrics(), 2.0))
+        rows += mode_rows(cluster.timing, call(_GetModes(), 2.0))
     render.show(rows, render.table("phase best_ms worst_ms because", rows), json_wanted)
 
 
@@ -68,7 +83,7 @@ def timing_rows(cluster: ClusterConfig) -> list[TimingRow]:
     return corosync.table(cluster.timing, totem) + further
 
 
-def mode_rows(timing: Timing, node: NodeMetrics) -> Iterator[TimingRow]:
+def mode_rows(timing: Timing, node: NodeModes) -> Iterator[TimingRow]:
     """A row for the mode that the nodes are in now."""
     fallbacks = node.fallbacks
     patient = [name for name, quick in node.quick.items() if not quick]

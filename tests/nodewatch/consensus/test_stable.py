@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nodewatch._host import StartError
+from nodewatch.config.cluster import StartError
 from nodewatch.config.timing import Timing
 from nodewatch.consensus._stable import FILE, StableFile
 from nodewatch.consensus.stable import Stable, StableCorrupt, from_text, next_generation, to_text
