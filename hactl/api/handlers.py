@@ -78,7 +78,7 @@ class Handlers:
             plan=node.leader.plan,
             fenced=node.fenced,
             progress=progress.progress(view, node.config.cluster, facts),
-            problems=own_problems(node, facts, self.witness, self.exerciser, ()),
+            problems=own_problems(node, facts, self.witness, self.exerciser),
             view_is_current=node.freshness.view_is_current(facts.now_ms),
             catching_up=node.freshness.catching_up(facts.now_ms) | node.updates.behind,
             missing=unreported(node.expected.starting | node.expected.uuids, facts),

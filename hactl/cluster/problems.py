@@ -227,7 +227,6 @@ NODE_NOT_READY = ProblemKind(
     NOT_READY_PAGE,
     harm=Harm.LESS_REDUNDANCY,
     excusable=True,
-    is_effect=True,
     follows=(NODE_FENCED, DAEMON_DOWN, NODE_JOINING, NODE_UNFIT),
     shares_cause=True,
 )

@@ -69,7 +69,6 @@ SINGLE_COPY = ProblemKind(
     "HactlMirrorDegraded",
     harm=Harm.SINGLE_COPY,
     needs_nodes=True,
-    is_effect=True,
     absorbs=NO_BACKUP_NODE,
     follows=(BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED),
     shares_cause=True,

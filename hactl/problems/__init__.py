@@ -64,10 +64,6 @@ class Problem:
         return " ".join([self.code, self.volume or "-", *self.nodes])
 
     @property
-    def identity(self) -> tuple[str, str | None, tuple[str, ...]]:
-        return self.code, self.volume, self.nodes
-
-    @property
     def rank(self) -> tuple[bool, bool, int]:
         """The worst problem has the lowest one."""
         return self.severity != Severity.CRITICAL, not self.fails_check, -self.harm

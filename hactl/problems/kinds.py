@@ -50,8 +50,6 @@ class ProblemKind:
     """The loss of a node that is needed explains it, so the next step is to bring that node back."""
     of_reporter: bool = False
     """It concerns the node that reports it, and not only the volume."""
-    is_effect: bool = False
-    """It usually follows from another problem, so a notification names that one first."""
     absorbs: ProblemKind | None = None
     """If its subject has only one problem of that kind, the two are shown as one."""
     follows: tuple[ProblemKind, ...] = ()

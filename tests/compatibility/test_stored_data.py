@@ -106,7 +106,7 @@ def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kep
     }
     reported = {subject: each for subject, each in directives.known.items() if subject.endswith("mail 1")}
     ledger = merged(reported, settings.since_unix_s["mail"])
-    assert [seen.problem.identity for seen in ledger.open.values()] == [("node-unreachable", None, ("n1",))]
+    assert [seen.problem.key for seen in ledger.open.values()] == ["node-unreachable - n1"]
     assert (settings.password, ledger.failovers) == ("secret", {"vu 2": 1798761700})
 
 

@@ -13,7 +13,6 @@ from hactl.cluster.witness import Witness
 from hactl.config.review import misspelled_volumes
 from hactl.local_disks.problems import unusable_devices
 from hactl.node import Node
-from hactl.notify.problems import NOTIFICATION_FAILED
 from hactl.problems import Harm, Problem
 from hactl.problems.kinds import SEE_LOG, WARNING, ProblemKind
 from hactl.storage_checks.exerciser import Exerciser
@@ -56,9 +55,7 @@ QUORUM_WITNESS_LOST = ProblemKind(
 )
 
 
-def own_problems(
-    node: Node, facts: ClusterFacts, witness: Witness, exerciser: Exerciser | None, undelivered: Iterable[str]
-) -> Iterator[Problem]:
+def own_problems(node: Node, facts: ClusterFacts, witness: Witness, exerciser: Exerciser | None) -> Iterator[Problem]:
     view, cluster = node.view, node.config.cluster
     yield from unusable_devices(node.volumes.unusable, node.volumes.node.devices, facts, excused(facts))
     yield from progress.problems(view, cluster, facts)
@@ -71,6 +68,5 @@ def own_problems(
         NODE_WITHOUT_STATE: without_state(view),
         WATCHDOG_FAILING: [f"watchdog of {view.me}: {view.watchdog}"] if view.watchdog else (),
         QUORUM_WITNESS_LOST: witness.problems(view.witness),
-        NOTIFICATION_FAILED: undelivered,
     }
     yield from (kind(text) for kind, found in texts.items() for text in found if text)

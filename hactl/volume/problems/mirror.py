@@ -125,7 +125,6 @@ MIRROR_DEGRADED = ProblemKind(
     "HactlMirrorDegraded",
     harm=Harm.LESS_REDUNDANCY,
     needs_nodes=True,
-    is_effect=True,
     hidden_by=("single-copy", "leg-sick"),
 )
 

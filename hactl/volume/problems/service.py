@@ -198,7 +198,6 @@ NO_BACKUP_NODE = ProblemKind(
     "HactlNoBackup",
     harm=Harm.NO_FAILOVER,
     needs_nodes=True,
-    is_effect=True,
     follows=(NO_QUORUM, VOLUME_CONTESTED, NODE_NOT_READY, NO_LEADER, VOLUME_MOVING),
     hidden_by=("single-copy",),
 )
