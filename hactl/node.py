@@ -92,6 +92,7 @@ class Node:
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     responsiveness: Responsiveness = field(default_factory=Responsiveness)
+    has_own_problems: bool = False
     _assign: Assign | None = None
     _reported: Report | None = None
     _reuses_reports: bool = False
@@ -357,6 +358,7 @@ class Node:
             ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
             link_test=own_link_test(self.view, self.config.cluster),
             slow=self._is_slow(),
+            has_own_problems=self.has_own_problems,
         )
         for feature in self.features:
             report = feature.add_to_report(report)

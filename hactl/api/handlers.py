@@ -64,6 +64,7 @@ class Handlers:
     takeovers: TakeoverCounts
     recent_log: RecentLog
     onsets: Onsets = field(default_factory=Onsets)
+    _own_keys: frozenset[str] = frozenset()
 
     def streams(self) -> Streams:
         return {WatchStatus: self.watch, GetEvents: self.events}
@@ -91,9 +92,12 @@ class Handlers:
         return replace(state, exercise=exercise, problem_details=details)
 
     async def note_problems(self) -> None:
-        """Dates new problems while no command asks for the status. Starting volumes need the CPU more."""
+        """Dates new problems while no command asks for the status, and tells the others of those that only this node
+        can see and that it has seen twice. Starting volumes need the CPU more."""
         if not self.node.volumes.node.turns.busy:
             state = self.state()
+            own_keys = frozenset(each.key for each in state.problem_details if each.local and not each.planned)
+            self.node.has_own_problems, self._own_keys = bool(own_keys & self._own_keys), own_keys
             is_informed = state.leader and all(node.ready for node in state.nodes if node.reachable)
             if is_informed and not any(problem.planned for problem in state.problem_details):
                 self.node.end_shutdown()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from hactl.cli.client import harmless
-from hactl.cli.show.problems import line
+from hactl.cli.show.problems import elsewhere, line
 from hactl.problems.incidents import Incident, Symptom, incidents
 from hactl.protocol.codec import encode
 from hactl.protocol.status import UNREACHABLE, NodeStanding, VolumeState, Wanted
@@ -76,7 +76,7 @@ def status(state: ClusterStatus, *, verbose: bool = False) -> str:
         nodes(state, brief=not verbose),
         *([witness(state.witness)] if state.witness else []),
         *("\n  ".join([heading, *lines]) for heading, lines in sections.items() if lines),
-        *([] if found else ["Nothing is wrong."]),
+        *([] if found else [elsewhere(state) or "Nothing is wrong."]),
     ]
     return "\n\n".join(parts)
 

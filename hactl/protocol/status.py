@@ -79,6 +79,7 @@ class MemberStatus(Payload):
     state_full: bool = False
     excluded: bool = False
     """`hactl fence` is in force."""
+    has_own_problems: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -51,3 +51,16 @@ def test_a_node_without_its_client_network_is_one_problem(cluster):
     cluster.run(10_000)
     [cause] = causes(cluster.n1)
     assert (cause.code, cause.nodes) == ("node-not-ready", ("n3",))
+
+
+@pytest.mark.sim
+def test_no_node_says_that_nothing_is_wrong_while_another_has_a_problem_of_its_own():
+    with scenario() as cluster:
+        cluster.serve()
+        failing, n1 = cluster.hosts[3].daemon.node.background.failing, cluster.n1
+        failing["checking the fence agent"] = "no answer"
+        cluster.until(lambda: status_on(n1).nodes[2].has_own_problems)
+        assert shell(n1, "hactl status --check").endswith("the status on n3 lists one that is visible only there.\n")
+        failing.clear()
+        cluster.until(lambda: not status_on(n1).nodes[2].has_own_problems)
+        assert shell(n1, "hactl status").endswith("Nothing is wrong.\n")

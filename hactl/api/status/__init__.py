@@ -147,6 +147,7 @@ def _node(
         cannot_vote=cannot_vote,
         state_full=alive and report is not None and report.state_full,
         excluded=name in facts.orders.fenced,
+        has_own_problems=alive and report is not None and report.has_own_problems,
     )
 
 

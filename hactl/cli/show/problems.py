@@ -40,12 +40,20 @@ def line(symptom: Symptom) -> str:
     return harmless(symptom.full_sentence + (f"; next: {symptom.step}" if symptom.step else ""), keep="")
 
 
+def elsewhere(state: ClusterStatus) -> str | None:
+    """Returns what a node without problems says instead of "Nothing is wrong" if another node knows better."""
+    if names := " and ".join(node.name for node in state.nodes if node.has_own_problems and node.name != state.me):
+        return f"{state.me} sees no problem, but the status on {names} lists one that is visible only there."
+    return None
+
+
 def summary_of(state: ClusterStatus) -> StatusSummary:
     found, causes = tuple(ranked(state.problem_details)), tuple(incidents(state.problem_details))
     down = list(dict.fromkeys(each.volume for each in found if each.code == _DOWN and each.volume))
     count = f"{len(causes)} problems need" if causes[1:] else "1 problem needs"
+    severity = found[0].severity if found else Severity.WARNING.value if elsewhere(state) else "ok"
     if not found:
-        text = f"Nothing is wrong. {_served(state.volumes)}"
+        text = f"{elsewhere(state) or 'Nothing is wrong.'} {_served(state.volumes)}"
     elif not state.quorum:
         text = f"{state.me} has no quorum. It serves nothing, and does not know what the other nodes do."
     elif down:
@@ -56,7 +64,7 @@ def summary_of(state: ClusterStatus) -> StatusSummary:
         text = f"{count} attention. The state of some volumes is not known."
     else:
         text = f"{count} attention. {_served(state.volumes)}"
-    return StatusSummary(severity=found[0].severity if found else "ok", text=text, problems=found, incidents=causes)
+    return StatusSummary(severity=severity, text=text, problems=found, incidents=causes)
 
 
 def _served(volumes: Sequence[VolumeStatus]) -> str:
@@ -71,7 +79,8 @@ def plugin_result(state: ClusterStatus) -> tuple[PluginState, list[str]]:
     found = incidents(state.problem_details)
     if not found:
         served = sum(volume.is_served for volume in state.volumes)
-        return PluginState.OK, [f"nothing is wrong; {served} of {len(state.volumes)} volumes are served"]
+        here = f" on {state.me}" if elsewhere(state) else ""  # The check of that other node reports its problem.
+        return PluginState.OK, [f"nothing is wrong{here}; {served} of {len(state.volumes)} volumes are served"]
     summary = harmless(found[0].headline, keep="") + (f" (and {len(found) - 1} more)" if found[1:] else "")
     result = PluginState.CRITICAL if found[0].worst.severity == Severity.CRITICAL else PluginState.WARNING
     lines = [summary]

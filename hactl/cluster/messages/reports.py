@@ -293,6 +293,8 @@ class Report(FromAnyRelease):
     """The CHAP secrets of its sessions that began under an earlier cluster key and must last, by WWID."""
     slow: bool = False
     """Its hactld has recently been delayed."""
+    has_own_problems: bool = False
+    """Its status has a lasting problem that no other node can see."""
     problems: dict[str, ProblemReport] | None = None
     """The problems that other nodes might not see, while notifications are on. None if it cannot send any."""
 
