@@ -14,7 +14,6 @@ READING = (
     "hactl explain",
     "hactl node list",
     "hactl node show",
-    "hactl notify test",
     "hactl status",
     "hactl volume backup show",
     "hactl volume compare",

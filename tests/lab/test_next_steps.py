@@ -17,9 +17,6 @@ from tests.next_steps import commands_in, ends, is_reading, remedies_in
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.independent]
 SERVERS = ("n1", "n2")
 SMALL = "/dev/mapper/small"
-REFUSALS = {"hactl notify test": "notifications are off"} | {
-    command: outcome.words for command, outcome in runbooks.REFUSALS.items()
-}
 
 
 @pytest.fixture(scope="module")
@@ -108,7 +105,7 @@ def test_the_reading_commands_run(lab):
         done = server(lab).command.run(["sh", "-c", f"{command} 2>&1"], timeout_s=200, check=False)
         print(f"# {command}\n{done.text[-600:]}\nexit code {done.status}")
         is_finding = done.status == 5 and command == "hactl doctor"
-        assert done.status == 0 or is_finding or REFUSALS[command] in done.text
+        assert done.status == 0 or is_finding or runbooks.REFUSALS[command].words in done.text
 
 
 @ends("node-unreachable")

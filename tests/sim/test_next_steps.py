@@ -1,9 +1,11 @@
 """A problem ends when an administrator runs its next step as `hactl status` prints it."""
 
+import json
 import re
 
 import pytest
 
+from hactl.notify import courier
 from hactl.problems.kinds import CATALOGUE
 from tests.next_steps import commands_in, ends, is_reading, remedies_in
 
@@ -135,6 +137,23 @@ def test_a_node_that_lost_the_quorum_witness_serves_when_the_other_is_off():
         [command] = remedies_in(printed(loser, "quorum-witness-lost", "witness force"))
         shell(loser, command)
         cluster.until(lambda: cluster.server("v1") is loser and "witness force" not in cluster.problems(loser))
+
+
+@pytest.mark.sim
+@ends("notification-failed")
+def test_a_successful_test_message_ends_the_failure_of_a_channel(cluster, monkeypatch):
+    """The server still refuses all other messages, so no retry can end the problem."""
+
+    async def deliver(channel, settings, notice):
+        is_test = json.loads(notice)["kind"] == "test"
+        return courier.Delivery(accepted=is_test, trouble="" if is_test else "refused")
+
+    monkeypatch.setattr(courier, "deliver", deliver)
+    shell(cluster.third, "hactl notify set --mail a@example.org --smtp mail.example.org")
+    cluster.backup.kernel.connect(False)
+    cluster.run(20_000)
+    follow(cluster.third, printed(cluster.third, "notification-failed"))
+    cluster.until(lambda: "notification-failed" not in {each.code for each in status_on(cluster.third).problem_details})
 
 
 def test_the_reading_commands_that_only_ask_hactld_run(cluster):
