@@ -26,6 +26,7 @@ from tests.hactl.cli.examples import STATE, run
 
 PASSWORD = "two s3cret words"
 SERVERS = ("n1", "n2", "n3")
+LONG = [pytest.mark.lab, pytest.mark.long]
 
 
 class Cluster:
@@ -105,7 +106,7 @@ def keys(sshd, tmp_path):
     return "--ssh-key key --known-hosts known_hosts"
 
 
-@pytest.fixture(params=["local", "sftp"])
+@pytest.fixture(params=["local", pytest.param("sftp", marks=LONG)])
 def set_restic(request):
     """Returns the command for a directory."""
     if request.param == "local":
@@ -119,6 +120,7 @@ def unused_port() -> int:
         return unused.getsockname()[1]
 
 
+@pytest.mark.parametrize("restic", ["0.14", pytest.param("0.18", marks=LONG)], indirect=True)
 def test_a_missing_repository_is_created_once(cluster, restic, sshd, keys, tmp_path):
     (parent := tmp_path / 'the "host\'s" [a]*').mkdir()
     line = f"set-restic v1 {shlex.quote(sshd.repository(parent / 'v1'))} --password-file password {keys}"
@@ -137,7 +139,7 @@ def test_a_mistake_is_not_taken_for_a_missing_repository(cluster, restic, set_re
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_the_ssh_login_must_work_and_must_be_able_to_write(cluster, restic, sshd, keys, tmp_path):
+def test_the_ssh_login_must_work(cluster, restic, sshd, keys, tmp_path):
     make_repository(tmp_path / "v1", PASSWORD)
     line = f"set-restic v1 {sshd.repository(tmp_path / 'v1')} --password-file password {keys}"
     cluster.refuses(line.replace("root@", "backup@"), "permission denied")
@@ -148,6 +150,7 @@ def test_the_ssh_login_must_work_and_must_be_able_to_write(cluster, restic, sshd
     cluster.refuses(line, "Host key verification failed")
 
 
+@pytest.mark.parametrize("restic", [pytest.param("0.14", marks=LONG), "0.18"], indirect=True)
 def test_a_repository_that_cannot_be_written_is_refused(cluster, restic, tmp_path):
     make_repository(tmp_path / "v1", PASSWORD)
     (tmp_path / "v1/locks").rmdir()
