@@ -8,8 +8,13 @@ from dataclasses import replace
 
 import pytest
 
+from hactl.backup import steps
+from hactl.backup.outcomes import OutcomeStore
 from hactl.backup.programs import BackupPrograms, ProgramFailed
+from hactl.backup.progress import BackupMarkers
 from hactl.backup.restic import ResticRepository
+from hactl.backup.settings import BackupSettings
+from hactl.backup.steps import Step
 from hwlab.cluster.setup import wait_until
 from tests.backup_tools import make_repository
 from tests.hactl.backup.primary import Killed
@@ -166,3 +171,22 @@ def test_the_runbook_removes_an_earlier_backup_whose_data_is_lost(site, capfd):
     site.restic("forget", lost)
     site.take_step("backup-damaged")
     assert (site.codes(), set(site.days())) == ([], {"1"})
+
+
+@pytest.mark.parametrize("is_full_at_first", [False, True])
+def test_the_outcomes_follow_a_full_volume(tmp_path, is_full_at_first):
+    (root := tmp_path / "v1").mkdir()
+    subprocess.run(["mkfs.ext4", "-q", "-m", "0", "-b", "4096", tmp_path / "image", "8M"], check=True)
+    subprocess.run(["mount", "-o", "loop", tmp_path / "image", root], check=True)
+    first, second = (OutcomeStore(BackupMarkers(root, "restic"), tmp_path / node, 1) for node in ("n1", "n2"))
+    settings = BackupSettings()
+    try:
+        if not is_full_at_first:
+            first.settle(settings, 1)
+        subprocess.run(["dd", "if=/dev/zero", f"of={root}/filler", "bs=4k", "conv=fsync"], check=False)
+        first.change(settings, lambda before: steps.damaged(steps.failed(before, Step.COPY, "down", 2), "bad", 2))
+        found = second.read(settings)
+    finally:
+        subprocess.run(["umount", root], check=True)
+    lost = "the details could not be stored, because the volume was full"
+    assert (found.copy.error, found.damage) == ((lost, lost) if is_full_at_first else ("down", "bad"))

@@ -365,6 +365,7 @@ def test_a_first_copy_that_is_never_made_is_reported(primary):
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "1"))))
 def test_under_random_faults_a_problem_ends_only_on_evidence(primary, place, seed):
+    """Its full form is `SEEDS=100 pytest tests/hactl/backup/test_driver.py -k random`."""
     random, wrong = Random(seed), set()
     do = place._do
 
@@ -387,7 +388,9 @@ def test_under_random_faults_a_problem_ends_only_on_evidence(primary, place, see
         place.faults = {step: fault for step in special if (fault := random.choice((*others, special[step])))}
         random.choice((primary.move, primary.restart, lambda: None))()
         primary.pass_time(3 * (look_s := random.choice((10, 600, DAY_S))), look_s=look_s)
-        shown(primary)
+        primary.machine.phase = VolumePhase.RECLAIMING  # This look reads what the last run did, and starts none.
+        primary.pass_time(10)
+        primary.machine.phase = VolumePhase.SERVING
         assert wrong <= set(primary.codes())
     place.faults = {}
     primary.nights(9)
