@@ -93,7 +93,7 @@ class Progress:
             self.publish(self.step, self.text)
 
     def note(self, text: str) -> None:
-        """A program that hangs may go on repeating its last report."""
+        """A program that hangs may keep repeating its last report."""
         if text != self.text:
             self.advance(text)
 

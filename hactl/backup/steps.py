@@ -1,7 +1,7 @@
 """The steps of one kind of backup of one volume: what each has achieved, and which is due. Pure.
 
 A step is *owed* until it has been carried out. The schedule owes a copy, and a copy owes the pruning and, once a week,
-a check. A step that fails stays owed, and is repeated by itself. A repeated copy would displace the older ones.
+a check. A step that fails stays owed, and only it is repeated. Another copy would displace an older one.
 
 A step's error ends only when that step succeeds. Damage ends only when a check has read all data. Nothing is pruned
 while damage is known or a check is owed.
