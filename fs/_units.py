@@ -13,9 +13,10 @@ from pathlib import Path
 
 from fs.errors import FsError, NotConfirmed
 from fs.kernel import _tools
+from fs.model import RESTORING
 
 LINKS = Path("/etc/systemd/system")
-PROC = Path("/proc")
+PROC, SRV = Path("/proc"), Path("/srv")
 _ANSWER_S = 5.0
 """For what systemd does at once."""
 _KILL_ROUNDS = 100
@@ -35,6 +36,8 @@ class Units:
         units = self.wanted()
         if not units:
             return ""
+        if os.path.lexists(SRV / self._volume / RESTORING):
+            return f"{', '.join(units)} must wait until the restore of the volume has finished"
         self._systemctl("start", "--no-block", self.target)
         return f"start {', '.join(units)}"
 

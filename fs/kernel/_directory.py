@@ -33,10 +33,11 @@ def ensure_directory(parent: int, name: str, owner: tuple[int, int]) -> None:
 
 
 @contextlib.contextmanager
-def open_below(top: Path, path: str, *, directory: bool = True, crossing: bool = False) -> Iterator[int]:
-    """Follows no symbolic link, and enters another file system only with `crossing`."""
+def open_below(top: Path | int, path: str, *, directory: bool = True, crossing: bool = False) -> Iterator[int]:
+    """Follows no symbolic link, and enters another file system only with `crossing`. `top` may be open."""
     flags, names = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, [name for name in path.split("/") if name]
-    with Descriptor(os.open(top, flags | os.O_DIRECTORY)) as reached:
+    start, parent = (Path(), top) if isinstance(top, int) else (top, None)
+    with Descriptor(os.open(start, flags | os.O_DIRECTORY, dir_fd=parent)) as reached:
         device = os.fstat(reached).st_dev
         for number, name in enumerate(names, start=1):
             kind = os.O_DIRECTORY if directory or number < len(names) else 0

@@ -45,6 +45,7 @@ class BackupRow:
         "hactl.backup.configure": "set-restic set-offsite remove",
         "hactl.backup.control": "run cancel",
         "hactl.backup.passthrough": "restic",
+        "hactl.backup.restore.commands": "list restore",
     },
 )
 def backup() -> None:

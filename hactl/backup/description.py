@@ -17,7 +17,6 @@ from pathlib import Path
 from fs.kernel import mountinfo
 from fs.model import DEFAULT_VERSIONS, RESTORING
 from fs.rules import syntax
-from fs.shared._libc import Descriptor
 from hactl.backup.metadata import FileAttributes, Inode, has_attributes, opened, user_entries, visit
 from hactl.backup.progress import SRV
 from hactl.backup.quotas import QuotaTable, read_quotas
@@ -121,27 +120,26 @@ def description_of(
     settings: SavedSettings, files: Path, live: Path, advance: Callable[[str], None] = lambda text: None
 ) -> VolumeDescription:
     """The limits are read from the `live` volume, because the quotas of a read-only mount are off."""
-    with Descriptor(os.open(live, os.O_RDONLY | os.O_DIRECTORY)) as root:
-        quotas = read_quotas(root)
-    return VolumeDescription(settings=settings, quotas=quotas, files=_survey(str(files), advance))
+    with opened(f"{live}/.") as served, opened(f"{files}/.") as root:
+        return VolumeDescription(settings=settings, quotas=read_quotas(served), files=_survey(root, advance))
 
 
-def _survey(root: str, advance: Callable[[str], None]) -> FileSurvey:
+def _survey(root: int, advance: Callable[[str], None]) -> FileSurvey:
     survey, visited, device = FileSurvey(), 0, os.stat(root).st_dev
     hollow: dict[int, list[str]] = {}
 
     def examine(path: str, above: FileAttributes) -> tuple[FileAttributes, Iterable[str]]:
         if len(os.fsencode(path)) > _PATH_BYTES_MAX >= len(os.fsencode(os.path.dirname(path))):
             survey.too_long.append(path)
-        status = os.lstat(full := f"{root}/{path}")
+        status = os.lstat(path, dir_fd=root)
         is_directory, used_bytes = stat.S_ISDIR(status.st_mode), status.st_blocks * 512
         survey.count += not is_directory
         survey.used_bytes += used_bytes if is_directory else used_bytes // max(1, status.st_nlink)
-        if stat.S_ISLNK(status.st_mode) and not _is_utf8(target := os.readlink(full)):
+        if stat.S_ISLNK(status.st_mode) and not _is_utf8(target := os.readlink(path, dir_fd=root)):
             survey.link_targets[path] = target
         if not has_attributes(status) or status.st_dev != device:
             return above, ()
-        with opened(full) as file:
+        with opened(path, root) as file:
             own, names = FileAttributes.of(file), os.listdir(file) if is_directory else ()
         if own != above.passed_on(status):
             survey.attributes[path] = own
@@ -162,8 +160,8 @@ def _survey(root: str, advance: Callable[[str], None]) -> FileSurvey:
 
     visit(user_entries(root), FileAttributes(), examine_if_readable)
     for paths in hollow.values():
-        with suppress(OSError):
-            survey.hollow.append(HollowFile(paths=tuple(paths), inode=Inode.of(f"{root}/{paths[0]}")))
+        with suppress(OSError), opened(paths[0], root) as file:
+            survey.hollow.append(HollowFile(paths=tuple(paths), inode=Inode.of(file)))
     return survey
 
 

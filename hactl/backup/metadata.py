@@ -99,8 +99,8 @@ class Inode:
 
 
 def user_entries(root: str | int) -> list[str]:
-    """Returns the names in the root of a volume that belong neither to hactl nor to the file system."""
-    return sorted(name for name in os.listdir(root) if not name.startswith(".hactl-") and name != "lost+found")
+    """Returns the names in the root of a volume that do not belong to hactl."""
+    return sorted(name for name in os.listdir(root) if not name.startswith(".hactl-"))
 
 
 def visit(tops: Iterable[str], first: T, visitor: Callable[[str, T], tuple[T, Iterable[str]]]) -> None:

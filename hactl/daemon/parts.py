@@ -22,6 +22,7 @@ from hactl.background import Background, JobOwner
 from hactl.backup.driver import BackupDriver
 from hactl.backup.prober import DestinationProber
 from hactl.backup.requests import BACKUP_SUBJECT
+from hactl.backup.restore.watch import RestoreWatch
 from hactl.cluster.config_changes.agreement import Changes
 from hactl.cluster.freshness import Freshness
 from hactl.cluster.history.counts import TakeoverCounts
@@ -135,6 +136,7 @@ class DaemonParts:
             RebootDriver(node=node, state=state, systemctl=systemctl),
             BackupDriver(node=node, systemctl=systemctl),
             notifier,
+            RestoreWatch(router),
             SnapshotFeature(router),
             UsageFeature(router),
         ]

@@ -1,49 +1,25 @@
-"""The printed commands that fill a new volume with files. n1 is a cluster of one node, and n4 is the other host."""
+"""The printed script that fills a new volume with files. n1 is a cluster of one node, and n4 is the other host."""
 
 import pytest
 
 from hwlab.cluster.packages import install_packages
-from tests.lab.labs import served_lab, steps
-from tests.lab.test_backups import follow
+from tests.lab.labs import served_lab
 from tests.lab.test_first_day import prepare
-from tests.lab.test_import import CLIENTS, await_served, disks, hactl, mount
+from tests.lab.test_import import await_served, disks, hactl
 from tests.lab.test_procedures import commands
 from tests.lab.test_recovery import VIRTUAL
 from tests.lab.test_sick_disks import write_topology
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
-FILES = """set -e
-cd /srv/v1; mkdir -p export/alice/.snapshots service/.snapshots; echo data >service/.snapshots/file
-cd export; echo mine >alice/.snapshots/file; echo hidden >.hactl-notes; ln .hactl-notes alice/link
-chown 1500:2500 .; chmod 2750 .; setfacl -m user:1600:rwx -m default:group:2600:r-x .; setfattr -n user.colour -v red .
-"""
-CONTENTS = """
-cd /srv/v1; find export service -path export/.snapshots -prune -o -print | sort | while read -r name; do
-    getfacl -n "$name"; getfattr -d "$name"; [ -d "$name" ] || stat -c %h "$name"; [ -d "$name" ] || cat "$name"
-done
-"""
 
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     folder, lines = tmp_path_factory.mktemp("lab"), ['without = ["n2", "n3"]', VIRTUAL, "volume.snapshots = true"]
     with served_lab("restore-recipes", write_topology(folder, "disaster", *lines, "luns.v1.size_mb = 256")) as made:
-        install_packages([made.hosts["n1"], made.hosts["n4"]], ["restic", "rsync", "acl", "attr"], folder)
+        install_packages([made.hosts["n1"], made.hosts["n4"]], ["rsync"], folder)
         prepare(made)
         yield made
-
-
-@pytest.fixture(scope="module")
-def backed_up(lab):
-    """Returns the contents of the volume."""
-    node = lab.hosts["n1"]
-    node.sh(FILES)
-    follow(lab.hosts["n4"], steps("second-site.md")[1])
-    for script in (*steps("backup.md")[1:3], steps("second-site.md")[0], steps("second-site.md")[2]):
-        follow(node, script)
-    contents = node.sh(CONTENTS)
-    assert "group::r-x" in contents and "mine" in contents
-    return contents
 
 
 def create_again(lab):
@@ -52,24 +28,6 @@ def create_again(lab):
     for words in ("stop v1", "remove v1 --wipe --yes", f"add v1 {disks(lab, 'v1')} {settings}"):
         hactl(lab.hosts["n1"], f"volume {words}")
     await_served(lab.hosts["n1"], "v1")
-
-
-@pytest.mark.parametrize(("recipe", "step"), [("backup.md", 4), ("second-site.md", 3)])
-def test_a_recipe_restores_every_file_and_permission_and_spares_a_volume_in_use(lab, backed_up, recipe, step):
-    node, script = lab.hosts["n1"], steps(recipe)[step]
-    create_again(lab)
-    node.sh("mv /root/.ssh /root/ssh")  # The recipe's own key must suffice.
-    try:
-        follow(node, script)
-        if recipe == "backup.md":
-            hactl(node, f"export add v1 / {CLIENTS}")
-        assert node.sh(CONTENTS) == backed_up
-        mount(lab.hosts["c1"], "10.77.1.50", "v1")
-        lab.hosts["c1"].sh("echo newer >/mnt/v1/alice/link && ls /mnt/v1/.snapshots", timeout_s=60)
-        follow(node, f"! {{ {script} }}")
-        assert node.sh("cat /srv/v1/export/alice/link") == "newer"
-    finally:
-        node.sh("mv /root/ssh /root/.ssh")
 
 
 def test_the_script_that_moves_data_deletes_nothing_foreign_and_mends_what_a_crash_left(lab):
