@@ -33,6 +33,7 @@ PURE_HACTL = (
     "volume/state_machine", "volume/storage/erasure/rules", "api/status", "volume/changes/next_step",
     "local_disks/privacy", "problems", "cluster/problems", "volume/problems", "local_disks/problems",
     "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
+    *(f"backup/{name}" for name in ("catalog", "problems", "steps")),
     *(f"notify/{name}" for name in ("attempts", "evidence", "forms", "ledger", "message", "policy", "settings")),
 )  # fmt: skip
 
