@@ -261,18 +261,22 @@ def _items(problems: Iterable[Problem], lines: Callable[[Incident], list[str]] =
 
 def _fitted(sections: _Sections, size: int) -> str:
     """All sections lose their last and least harmful items until the text fits."""
+    shown = {heading: [*map(_item, items[:_LISTED_MAX])] for heading, items in sections.items() if items}
     for most in range(_LISTED_MAX, 0, -1):
-        text = "".join(_section(heading, items, most) for heading, items in sections.items() if items)
+        text = "".join(_section(heading, items[:most], len(sections[heading])) for heading, items in shown.items())
         if size_of(text) <= size:
             return text
     return clipped(text, size - 4) + "\n\n"
 
 
-def _section(heading: str, items: list[list[str]], most: int) -> str:
+def _item(lines: list[str]) -> str:
     """A name cannot begin a line of its own, because all control characters are escaped."""
-    more = [[f"There are {len(items) - most} more."]] if len(items) > most else []
-    shown = ([clipped(printable(line[:_LINE_MAX]), _LINE_MAX) for line in lines] for lines in items[:most] + more)
-    return f"{heading}:\n" + "".join("  " + "\n    ".join(lines) + "\n" for lines in shown) + "\n"
+    return "  " + "\n    ".join(clipped(printable(line[:_LINE_MAX]), _LINE_MAX) for line in lines) + "\n"
+
+
+def _section(heading: str, shown: list[str], count: int) -> str:
+    more = f"  There are {count - len(shown)} more.\n" if count > len(shown) else ""
+    return f"{heading}:\n{''.join(shown)}{more}\n"
 
 
 def _span(problem: Problem, until_unix_s: int) -> str:

@@ -382,23 +382,23 @@ async def test_the_cluster_requests_the_heartbeat_url_once_a_minute_while_it_has
 
 
 @pytest.mark.parametrize(
-    ("target", "bug"),
+    ("target", "bug", "likely_seed"),
     [
-        ("driver.ProblemSurvey.peers", lambda self: {}),
-        ("policy._owed", lambda now, ledger: {}),
-        ("evidence.Coverage.includes", lambda self, seen: seen.observer not in self.silent),
-        ("evidence.Coverage.includes", lambda self, seen: seen.problem.volume not in self.unchecked),
-        ("policy.is_superseded", lambda problem, present: False),
-        ("policy.LATE_S", 70),
-        ("policy.NEGLECT_S", 7000),
-        ("driver.merged", lambda directives, since_unix_s: Ledger(since_unix_s=since_unix_s)),
+        ("driver.ProblemSurvey.peers", lambda self: {}, 8),
+        ("policy._owed", lambda now, ledger: {}, 1),
+        ("evidence.Coverage.includes", lambda self, seen: seen.observer not in self.silent, 4),
+        ("evidence.Coverage.includes", lambda self, seen: seen.problem.volume not in self.unchecked, 33),
+        ("policy.is_superseded", lambda problem, present: False, 9),
+        ("policy.LATE_S", 70, 5),
+        ("policy.NEGLECT_S", 7000, 36),
+        ("driver.merged", lambda directives, since_unix_s: Ledger(since_unix_s=since_unix_s), 0),
     ],
 )
 @pytest.mark.sim
-def test_the_seeds_find_a_planted_bug(monkeypatch, target, bug):
+def test_the_seeds_find_a_planted_bug(monkeypatch, target, bug, likely_seed):
     monkeypatch.setattr(f"{policy.__package__}.{target}", bug)
     with pytest.raises(AssertionError):
-        for seed in range(400):
+        for seed in (likely_seed, *range(400)):
             run_seed(seed)
 
 
