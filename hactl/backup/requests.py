@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from hactl.protocol.codec import DaemonRequest, Payload, Place, RootRequest, command_line
+from hactl.protocol.codec import Payload, Place, RootRequest, command_line
 from hactl.protocol.nodes import DirectiveIssued
 
 RESTIC, OFFSITE = KINDS = ("restic", "offsite")
@@ -45,10 +45,11 @@ class VolumeLineage(Payload):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GetLineage(DaemonRequest[VolumeLineage]):
+class GetLineage(RootRequest[VolumeLineage]):
     """Returns a text that changes when a volume that this node serves is restored or recovered."""
 
     VERB = "volume-lineage"
+    IN_HISTORY = False
     volume: str
 
 
