@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from fs.mount.snapshots import name_at
+from fs.shared import _libc
 from hactl.backup.destination import Copied, DestinationFull, SourceSnapshot
 from hactl.backup.offsite import second_site, shell
 from hactl.backup.offsite.copies import Copy
@@ -22,6 +26,7 @@ from tests.backup_tools import Sshd
 
 KINDS = ("directory", "volume")
 KEPT = 3
+CLONE_NEWNS = 0x20000
 HACTL = """\
 import json, pathlib, shutil, subprocess, sys, time
 verb, volume, *words = sys.argv[3:]
@@ -115,6 +120,17 @@ class Site:
         return self.home if self.kind == "volume" else self.newest()
 
 
+@pytest.fixture(scope="module")
+def own_mounts() -> Iterator[None]:
+    """A lab that starts meanwhile would inherit the mounts of the host, and keep a `Disk` mounted. It must come before
+    the fixture `sshd`."""
+    with open("/proc/thread-self/ns/mnt") as host, chdir("."):
+        _libc.unshare(CLONE_NEWNS)
+        subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+        yield
+        _libc.setns(host.fileno(), CLONE_NEWNS)
+
+
 class Disk:
     """An ext4 file system on a loop device."""
 
@@ -129,6 +145,7 @@ class Disk:
         """This also empties its cache."""
         subprocess.run(["umount", self.path], check=True)
         try:
+            os.close(os.open(self.device, os.O_RDONLY | os.O_EXCL))  # It fails while anything still has it mounted.
             yield
         finally:
             self.mount()

@@ -21,9 +21,9 @@ from hactl.backup.progress import Progress
 from hactl.backup.settings import DAY_S
 from hactl.errors import HaError
 from tests.lab.random_tree import allocated_bytes, describe, overwrite
-from tests.second_site import KEPT, KINDS, Site, disk_at
+from tests.second_site import KEPT, KINDS, Site, disk_at, own_mounts  # noqa: F401
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.usefixtures("own_mounts")]
 only_directory, only_volume = (pytest.mark.parametrize("site", [kind], indirect=True) for kind in KINDS)
 MB = 1 << 20
 

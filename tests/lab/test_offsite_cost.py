@@ -11,9 +11,9 @@ from random import Random
 import pytest
 
 from tests.lab.random_tree import overwrite
-from tests.second_site import KINDS, Site, disk_at
+from tests.second_site import KINDS, Site, disk_at, own_mounts  # noqa: F401
 
-pytestmark = [pytest.mark.lab, pytest.mark.long]
+pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.usefixtures("own_mounts")]
 FILES, MEAN_BYTES = int(os.environ.get("FILES", "100000")), 16 << 10
 
 
