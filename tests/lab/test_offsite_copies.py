@@ -16,7 +16,7 @@ from hactl.backup.offsite import transfer
 from hactl.backup.offsite.reader import open_copies
 from hactl.backup.offsite.record import CYCLE_S
 from hactl.backup.offsite.site import SecondSite
-from hactl.backup.programs import BackupPrograms, Interrupted, Stalled
+from hactl.backup.programs import BackupPrograms, Interrupted, ProgramFailed, Stalled
 from hactl.backup.progress import Progress
 from hactl.backup.settings import DAY_S
 from hactl.errors import HaError
@@ -367,3 +367,16 @@ def test_a_site_that_a_failed_copy_has_filled_recovers_once_the_files_fit(site):
         (site.files / "z/below").mkdir(parents=True)
         (site.files / "a/file").write_bytes(Random(1).randbytes(20 * MB))
         assert_exact(site)
+
+
+@only_directory
+def test_an_attribute_that_the_second_site_cannot_store_costs_no_old_copy(site):
+    with disk_at(site.files, 16, "-O", "ea_inode"), disk_at(site.home, 16):
+        site.accept()
+        (site.files / "a").touch()
+        for _ in range(2):
+            site.run()
+        os.setxattr(site.files / "a", "user.large", bytes(10_000))
+        with pytest.raises(ProgramFailed, match="No space left on device"):
+            site.run()
+        assert len(site.copies()) == 2

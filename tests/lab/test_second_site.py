@@ -1,4 +1,4 @@
-"""The recipes for a backup and for a second cluster, with faults and a database that is writing. n4 is the second site."""
+"""The recipes for a backup and for a second cluster, with faults and a busy database. n4 is the second site."""
 
 import json
 

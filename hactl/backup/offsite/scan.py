@@ -137,7 +137,7 @@ class SnapshotScan:
         for path in filter(self.has, paths):
             try:
                 self._read(path)
-            except FileNotFoundError:
+            except (FileNotFoundError, NotADirectoryError):
                 continue
             except OSError as error:
                 self._note(path, error)
@@ -161,5 +161,5 @@ class SnapshotScan:
         while self.lacks and path:
             if path in self.lacks:
                 return False
-            path = os.path.dirname(path)
+            path = path.rpartition(b"/")[0]
         return True

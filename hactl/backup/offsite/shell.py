@@ -46,6 +46,8 @@ read -ra process </proc/$$/stat
 printf '%-63s\\n' "$token ${{process[4]}}" 1<>.hactl-lock
 """
 _FULL = re.compile(r": (No space left on device|Disk quota exceeded)( \(\d+\))?$")
+_ATTRIBUTE = re.compile(r"rsync: (\[\w+\] )?(rsync_xal_set|copy_xattrs|set_acl):")
+"""ext4 also says that it has no space for an attribute that exceeds a block."""
 
 
 class SiteShell:
@@ -108,7 +110,7 @@ class SiteShell:
         capture: bool = False,
         on_line: Callable[[str], bool] = lambda line: False,
     ) -> bytes:
-        """Runs ssh or rsync. Raises DestinationFull if that has failed for lack of space."""
+        """Runs ssh or rsync. Raises DestinationFull if a change of the site has failed for lack of space."""
         is_full = False
 
         def consume(line: str) -> bool:
@@ -116,14 +118,14 @@ class SiteShell:
             if line == _BUSY or on_line(line):
                 self.programs.progress.advance(doing)
                 return True
-            is_full = is_full or bool(_FULL.search(line))
+            is_full = is_full or bool(_FULL.search(line) and not _ATTRIBUTE.match(line))
             return False
 
         self.programs.progress.advance(doing)
         try:
             return self.programs.run(argv, given=given, capture=capture, on_line=consume)
         except ProgramFailed as error:
-            if is_full:
+            if is_full and self._turn != _READ:
                 raise DestinationFull(f"the second site has no room for the copy; {error}") from None
             raise
 
