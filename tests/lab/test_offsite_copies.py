@@ -80,7 +80,9 @@ def test_zeros_replace_what_somebody_has_written_at_the_second_site(site):
 
 
 def test_a_sparse_file_keeps_its_holes_when_its_mode_changes(site):
-    with open(file := site.files / "image", "wb") as image:
+    (directory := site.files / "images").mkdir()
+    os.setxattr(directory, "user.a", b"1")
+    with open(file := directory / "image", "wb") as image:
         image.write(b"a")
         image.truncate(30 * MB)
     site.run()

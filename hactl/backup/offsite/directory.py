@@ -62,7 +62,9 @@ class DirectorySite(SecondSite):
         """If only the attributes of a file have changed, rsync copies it from the previous copy and fills its holes. It
         does not if the file exists, so such a file is copied first."""
         sparse = self._transfer.scan.sparse if self._previous else []
-        items = self._transfer.files(sparse, "--dry-run", *self._link_dest, doing="looking for sparse files")
+        # With --link-dest, even a dry run tries to set the extended attributes of a directory that does not exist.
+        options = "--dry-run", "--no-implied-dirs", *self._link_dest
+        items = self._transfer.files(sparse, *options, doing="looking for sparse files")
         if paths := [item.path for item in items if item.is_copied_there]:
             copy = f"exec rsync --times --sparse --force --from0 --files-from=- {self._previous}/ {self._WORK}/"
             self.shell.run(copy, given=listed(paths))
@@ -111,7 +113,7 @@ class DirectorySite(SecondSite):
         # rsync gives a partial file the time 0, and would write the whole one beside it.
         self.shell.run(f"exec find {work} -type f ! -newermt @1 -delete")
         self._remove_extraneous()
-        transfer.tree("--dry-run", *self._link_dest, doing="making room", on_item=count)
+        transfer.tree("--dry-run", "--no-xattrs", *self._link_dest, doing="making room", on_item=count)
         return max(needed_bytes, failed_bytes)
 
     def _free_bytes(self) -> int:
