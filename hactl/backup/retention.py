@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from difflib import get_close_matches
 from typing import NamedTuple
 
 _PERIODS = ("hourly", "daily", "weekly", "monthly", "yearly")
@@ -53,6 +52,8 @@ class Retention(NamedTuple):
             elif name in _PRUNING_FLAGS and value is None:
                 prune.append(name)
             elif name not in _NEEDLESS_FLAGS:
+                from difflib import get_close_matches  # `backup show` starts faster without it.
+
                 hint = "".join(f"; did you mean {near}?" for near in get_close_matches(name, _VALUES, 1, 0.75))
                 raise ValueError(f"{word!r:.80} is not one of the options of `restic forget` that hactl accepts{hint}")
         if text.strip() and not keeps_any:

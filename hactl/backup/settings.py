@@ -26,7 +26,7 @@ KEEP_MAX = 64
 _SKEW_S = 3600
 """A success that seems to be later than this had a wrong clock, and does not hold up the next run."""
 _BYTES_MAX = 16_384
-_HOST = re.compile(r"(\w[\w.-]*@)?(?:(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::([0-9]{1,5}))?|([\w.%]*:[\w:.%]+))", re.ASCII)
+_HOST = re.compile(r"(\w[\w.@-]*@)?(?:(?:(\w[\w.-]*)|\[([\w:.%]+)\])(?::([0-9]{1,5}))?|([\w.%]*:[\w:.%]+))", re.ASCII)
 _URL_PASSWORD = re.compile(r"(://[^/:@]*:)(.+)@")
 _SFTP = re.compile(r"sftp:(?://([^/]+)/|((?:[^:@]+@)?[^:]+):)(.*)", re.S)
 _BACKENDS = ("sftp", "rest", "s3", "b2", "azure", "gs", "swift", "rclone")

@@ -25,6 +25,8 @@ from . import plan
 from .plan import VOLUMES, Job, Night
 from .run import Run, entries
 
+_RUNS_MAX = 60
+"""A job that fails all night needs about 16 runs."""
 _RUN_S = 600
 """No run takes this long in real time, unless it fails to end a program that hangs."""
 
@@ -138,6 +140,7 @@ class Cluster:
     def _fork(self, job: Job) -> None:
         events, node = self.events[job], self._primary[job.volume]
         events.runs += 1
+        assert events.runs <= _RUNS_MAX, f"{job} does not stop starting runs"
         self._journal(job).write_text(f'{{"unix_s": {self.now_s}}}\n')
         with (log := self._top / f"{job}.log").open("a") as file:
             print(f"--- night {self._number}, run {events.runs}, on {node}", file=file)

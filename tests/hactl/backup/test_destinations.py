@@ -158,24 +158,38 @@ def test_a_repository_that_cannot_be_written_is_refused(cluster, restic, tmp_pat
     cluster.refuses(f"set-restic v1 {tmp_path}/v1 --password-file password", "/locks/")
 
 
-@pytest.mark.parametrize(("status", "is_missing"), [(404, True), (401, False)])
-def test_only_not_found_from_a_rest_server_means_that_it_is_missing(restic, monkeypatch, status, is_missing):
-    monkeypatch.setenv("PYTHONPATH", str(Path(commands.__file__).parents[2]))
-
-    class Refusing(BaseHTTPRequestHandler):
+@pytest.mark.parametrize(
+    ("url", "status", "body", "error"),
+    [
+        ("rest:http://me:s3cret@HOST/v1", 404, "", ""),
+        ("rest:http://me:s3cret@HOST/v1", 401, "", "401"),
+        ("s3:http://HOST/bucket/v1", 404, "<LocationConstraint/>", ""),
+        ("s3:http://HOST/bukcet/v1", 404, "<Error><Code>NoSuchBucket</Code></Error>", "bucket does not exist"),
+        ("s3:http://HOST/bucket/v1", 403, "<LocationConstraint/>", "Access Denied"),
+    ],
+)
+def test_only_not_found_from_a_server_means_that_it_is_missing(restic, monkeypatch, url, status, body, error):
+    class Server(BaseHTTPRequestHandler):
         def do_HEAD(self):
             self.send_error(status)
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Refusing) as server:
+        def do_GET(self):
+            """A client of S3 first asks for the region of the bucket."""
+            self.send_response(status if "Error" in body else 200)
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+    monkeypatch.setenv("PYTHONPATH", str(Path(commands.__file__).parents[2]))
+    with ThreadingHTTPServer(("127.0.0.1", 0), Server) as server:
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
-        url = f"rest:http://me:s3cret@127.0.0.1:{server.server_port}/v1"
-        settings = BackupSettings(variables={"RESTIC_REPOSITORY": url, "RESTIC_PASSWORD": PASSWORD})
+        variables = dict.fromkeys(("RESTIC_PASSWORD", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "s3cret")
+        variables["RESTIC_REPOSITORY"] = url.replace("HOST", f"127.0.0.1:{server.server_port}")
+        private = BackupSettings(variables=variables).encode()
         try:
-            found = run_probe(ProbeDestination(volume="v1", kind="restic", private=settings.encode()))
+            found = run_probe(ProbeDestination(volume="v1", kind="restic", private=private))
         finally:
             server.shutdown()
-    assert (found.is_missing, str(status) in found.error) == (is_missing, not is_missing), found
-    assert "s3cret" not in found.error
+    assert (found.is_missing, error in found.error, "s3cret" in found.error) == (not error, True, False), found
 
 
 @pytest.mark.parametrize("restic", ["0.18"], indirect=True)

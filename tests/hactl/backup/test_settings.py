@@ -71,6 +71,7 @@ def test_anything_else_is_no_host(text):
     ("repository", "host"),
     [
         ("sftp:backup@b:/a:b@c", ("backup@", "b", "")),
+        ("sftp:me@example.org@b:/a", ("me@example.org@", "b", "")),
         ("sftp:b:/a@b:c", ("", "b", "")),
         ("sftp://backup@[::1]:2222//a", ("backup@", "::1", "2222")),
         ("s3:https://b/a", None),
