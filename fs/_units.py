@@ -31,12 +31,16 @@ class Units:
         """Their names."""
         return sorted(link.name for link in (LINKS / f"{self.target}.wants").glob("*"))
 
+    def awaits_restore(self) -> bool:
+        """Returns whether the restore of a backup into the mounted volume is unfinished. It may wait for the disk."""
+        return os.path.lexists(SRV / self._volume / RESTORING)
+
     def start(self) -> str:
         """Does not wait until they run. Returns what was done, "" if there are none."""
         units = self.wanted()
         if not units:
             return ""
-        if os.path.lexists(SRV / self._volume / RESTORING):
+        if self.awaits_restore():
             return f"{', '.join(units)} must wait until the restore of the volume has finished"
         self._systemctl("start", "--no-block", self.target)
         return f"start {', '.join(units)}"

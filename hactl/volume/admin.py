@@ -76,6 +76,7 @@ def as_ha_error(name: str) -> Iterator[None]:
 async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings, note_move: Callable[[], None]) -> None:
     """The settings take effect when a node next takes the volume, since that node makes its service from the label."""
     executor = volume.runtime.executor
+    await _refuse_during_restore(volume, request)
     new = with_settings(volume.label, request)  # A refusal must not happen while the label is written.
     is_in_range = 0 <= (request.protect_days or 0) <= PROTECT_DAYS_MAX
     if "protect_days" in request.settings() and not (new.thin and is_in_range):
@@ -100,6 +101,7 @@ async def _change_settings(volume: LocalVolume, request: changes.ChangeSettings,
 async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) -> None:
     """The label is written BEFORE the running server changes, so a failover cannot undo what a client has seen."""
     executor, disk = volume.runtime.executor, volume.storage.disk
+    await _refuse_during_restore(volume, request)
     if lacks_project_quotas(volume.label, request) and await executor.on_service(
         lambda service: service.file_system.counts_projects()
     ):
@@ -115,6 +117,18 @@ async def _change_exports(volume: LocalVolume, request: changes.ChangeSettings) 
         move = f"`hactl volume move {request.volume}` applies them"
         raise HaError(f"the new exports are stored, but may not be in effect: {error}; {move}") from error
     chores.start_chores(volume)
+
+
+async def _refuse_during_restore(volume: LocalVolume, request: changes.ChangeSettings) -> None:
+    """A script that declares the exports would otherwise let clients in. The restore itself uses `force`."""
+    label = volume.label
+    if request.force or label.clients or label.exports or not (request.clients or request.exports):
+        return
+    if await volume.runtime.executor.on_service(lambda service: service.units.awaits_restore()):
+        raise RequestRefused(
+            f"volume {label.volume} gets its exports when its restore has finished; see `hactl status`. "
+            "Nothing was changed"
+        )
 
 
 async def _refuse_cut_off(volume: LocalVolume, request: changes.ChangeSettings) -> None:

@@ -145,10 +145,10 @@ def setting_steps(saved: SavedSettings, present: VolumeSettings, *, accept_risk:
             protect_days=saved.protect_days,
             adaptive_protection=saved.adaptive_protection or None,
         )
-    none = exports_digest((), ())
+    opening = ChangeSettings(volume=name, clients=clients, exports=exports, replaces=exports_digest((), ()))
     return SettingSteps(
         closing=replace(serving, clients=(), exports=()),
-        exports=ChangeSettings(volume=name, clients=clients, exports=exports, replaces=none, accept_risk=True),
+        exports=replace(opening, accept_risk=True, force=True),
         snapshots=snapshots,
         dropped_options=dropped,
     )

@@ -111,7 +111,7 @@ class PathRestore:
         if stat.S_ISDIR(status.st_mode) and (place := self._in_volume(path)) is not None:
             with Tolerated(errno.ENOENT, errno.ENOTDIR, errno.ELOOP), open_below(self.area.root, place) as present:
                 return _with_project(saved, FileAttributes.of(present))
-        is_own = not inherited.project and saved.project not in PROJECTS and self._in_volume(path)
+        is_own = self.source == self.target and not inherited.project and saved.project not in PROJECTS
         return saved if is_own else _with_project(saved, inherited)
 
     def _merge(self, old: int, new: int, name: str, target: str) -> None:

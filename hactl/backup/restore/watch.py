@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 from fencing.label import Label
-from fs.model import RESTORING
 from hactl.api.routing import Router
-from hactl.backup.progress import SRV
 from hactl.backup.restore.problems import RESTORE_UNFINISHED
 from hactl.feature import Feature
 from hactl.problems import Problem
@@ -33,7 +30,7 @@ class RestoreWatch(Feature):
 
     async def _look(self, volume: LocalVolume) -> None:
         label = volume.label
-        is_unfinished = await step(volume, lambda _: os.path.lexists(SRV / label.volume / RESTORING))
+        is_unfinished = await step(volume, lambda service: service.units.awaits_restore())
         if is_unfinished != (label.volume_uuid in self._unfinished):
             self._unfinished ^= {label.volume_uuid}
             volume.node.changed()

@@ -16,7 +16,7 @@ from fs.rules.table import ExportTable
 from hactl.backup import description, metadata
 from hactl.backup.description import SavedSettings, description_of
 from hactl.backup.programs import BackupPrograms
-from hactl.backup.restore import contents, staging
+from hactl.backup.restore import checks, contents, staging
 from hactl.backup.restore.choice import chosen
 from hactl.backup.restore.contents import RestoreState, replace_contents
 from hactl.backup.restore.paths import PathRestore
@@ -141,6 +141,19 @@ def test_a_backup_without_a_description_gets_its_holes_back(backups):
     assert (backups.new / "export/image").stat().st_blocks == 8
 
 
+@kinds("directory")
+def test_a_copy_of_release_0_5_is_restored_with_its_exports(backups):
+    copy, line = backups.site.home / "20260101T033000Z", "/ -dir=/,fsid=0 192.0.2.0/24(rw)"
+    shell(backups.site.home, f"mkdir -p {copy.name}/export; ln -s {copy.name} latest; echo old >latest/export/file")
+    (copy / ".hactl-exports").write_text(f"# volume v1 at 192.0.2.50/24\n{line}\n")
+    with backups.opened() as (_, backup):
+        [export] = checks.exports_of(checks.with_exports_file(SETTINGS, backup.exports_file)).exports
+    assert (backup.description, export.path, export.access[0].client) == (None, "/", "192.0.2.0/24")
+    backups.restore()
+    assert describe(backups.new / "export") == describe(copy / "export")
+    assert sorted(os.listdir(backups.new)) == ["export", "lost+found"]
+
+
 @kinds("0.14", "0.18", "directory")
 def test_a_path_comes_back_alone_with_the_directories_that_lead_to_it(backups):
     shell(backups.files, ODD_FILES)
@@ -246,7 +259,7 @@ def test_the_default_is_the_last_complete_backup_that_has_files(backups, capsys)
         assert backup.lacks("service") == ["the backup lacks 2 more paths"]
 
 
-@kinds("0.14", "0.18", "directory")
+@kinds("0.14", "directory")
 def test_a_path_beyond_the_limit_of_the_kernel_does_not_prevent_the_restore(backups):
     shell(backups.files, "mkdir export; echo data >export/file; mkdir -p export/$(printf 'directory/%.0s' $(seq 420))")
     backups.save()

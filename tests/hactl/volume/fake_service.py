@@ -20,6 +20,9 @@ class FakeService(SimpleNamespace):
     def is_overfull(self):
         return False
 
+    def awaits_restore(self):
+        return False
+
     def last_backups(self):
         return {}
 
