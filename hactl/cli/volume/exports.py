@@ -12,6 +12,7 @@ import click
 from fs.rules import effects, syntax
 from fs.rules.access import Access, chosen
 from fs.rules.table import Export, ExportTable
+from hactl.backup.restore.problems import RESTORE_UNFINISHED
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import VOLUME, config_option, xfs_risk_option
@@ -263,6 +264,9 @@ def _change_once(
 ) -> None:
     """A change that leaves the label as it is still reaches the server, which completes an interrupted one."""
     name, planning = before.name, options["planning"]
+    for problem in state.problem_details:
+        if (problem.code, problem.volume) == (RESTORE_UNFINISHED.code, name):
+            fail(f"the restore of volume {name} is unfinished; {problem.step}. Nothing was changed", Exit.REFUSED)
     old = syntax.table_of(before.clients, before.exports)
     try:
         clients, exports = syntax.fields_of(edit(old), before.clients)

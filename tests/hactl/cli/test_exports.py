@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any
 
 import pytest
 
 from fencing.label import Label, encode
 from fs.rules import effects, syntax
+from hactl.backup.restore.problems import RESTORE_UNFINISHED
 from hactl.cli.volume import exports
 from hactl.protocol.changes import ChangeSettings
 from hactl.volume.settings import with_settings
@@ -84,6 +85,13 @@ def test_an_import_removes_a_quota_only_on_request(primary: Primary, tmp_path) -
     assert primary.label.exports == lines
     export("import", "v1", str(tmp_path / "file"), "--replace-quotas")
     assert primary.label.exports == ("/a -dir=/a *(ro,root_squash)", lines[1])
+
+
+def test_no_export_lets_clients_into_a_half_restored_volume(primary: Primary) -> None:
+    problem = RESTORE_UNFINISHED("it is closed", "repeat it", volume="v1")
+    primary.daemon["status"]["result"]["problem_details"] = [asdict(problem)]
+    refused = run("export", "add", "v1", "/a", "*")
+    assert (refused.exit_code, primary.label.exports) == (1, ()) and "unfinished; repeat it" in refused.output
 
 
 def test_of_two_commands_at_the_same_time_neither_is_lost(primary: Primary) -> None:
