@@ -18,7 +18,7 @@ from fs.mount.snapshots import name_at
 from fs.shared import _libc
 from hactl.backup.destination import Copied, DestinationFull, SourceSnapshot
 from hactl.backup.offsite import second_site, shell
-from hactl.backup.offsite.copies import Copy
+from hactl.backup.offsite.copies import SiteCopy
 from hactl.backup.offsite.reader import open_copies
 from hactl.backup.programs import BackupPrograms
 from hactl.backup.settings import DAY_S
@@ -100,10 +100,10 @@ class Site:
                 if not destination.make_room():
                     raise
 
-    def copies(self) -> list[Copy]:
+    def copies(self) -> list[SiteCopy]:
         return open_copies(self.programs, "v1").copies()
 
-    def path(self, copy: Copy) -> Path:
+    def path(self, copy: SiteCopy) -> Path:
         return self.home / copy.directory if self.kind == "directory" else self.home.with_name(copy.name)
 
     def holds(self) -> dict[str, list[str]]:

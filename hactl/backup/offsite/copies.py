@@ -22,7 +22,7 @@ INCOMPLETE = ".incomplete"
 """This ends the name of an incomplete copy in a directory."""
 
 
-class Copy(NamedTuple):
+class SiteCopy(NamedTuple):
     name: str
     complete: bool
 
@@ -46,10 +46,10 @@ def decode_lacks(stored: bytes) -> dict[bytes, str]:
         raise HaError(f"the copy is incomplete, and its file {LACKS} is malformed") from None
 
 
-def in_listing(listing: bytes) -> list[Copy]:
+def in_listing(listing: bytes) -> list[SiteCopy]:
     """Takes the output of `ls` for a directory of copies. Returns the oldest first."""
     names = listing.decode(errors="replace").splitlines()
-    found = (Copy(name.removesuffix(INCOMPLETE), not name.endswith(INCOMPLETE)) for name in names)
+    found = (SiteCopy(name.removesuffix(INCOMPLETE), not name.endswith(INCOMPLETE)) for name in names)
     return sorted(copy for copy in found if is_name(copy.name))
 
 
@@ -78,7 +78,7 @@ class VolumeCopies(NamedTuple):
         return cls([row for row in rows if not (row.scheduled or row.discarded)], marked, LACKS in files.split())
 
     @property
-    def copies(self) -> list[Copy]:
+    def copies(self) -> list[SiteCopy]:
         """A run marks and holds the newest snapshot before it writes `.hactl-lacks` again."""
         doubtful = {row.name for row in self.rows[-1:] if self.has_lacks and not row.holds}
-        return [Copy(row.name, row.name not in self.marked | doubtful) for row in self.rows]
+        return [SiteCopy(row.name, row.name not in self.marked | doubtful) for row in self.rows]

@@ -7,7 +7,7 @@ import os
 from pathlib import PurePath
 
 from fs.mount.snapshots import made_unix_s, name_at
-from hactl.backup.offsite.copies import Copy, in_listing
+from hactl.backup.offsite.copies import SiteCopy, in_listing
 from hactl.backup.offsite.site import SecondSite
 from hactl.backup.offsite.transfer import Item, listed
 
@@ -34,7 +34,7 @@ class DirectorySite(SecondSite):
             self.shell.run(f"exec find {work} ! -type d -links +1 -delete")
         return None if leftover else self._previous
 
-    def _survey(self) -> tuple[list[Copy], list[Copy]]:
+    def _survey(self) -> tuple[list[SiteCopy], list[SiteCopy]]:
         """Returns the copies that may be removed, and those that the links lead to. Both begin with the oldest."""
         script = rf"readlink {_LATEST} {_LATEST_INCOMPLETE} || true; printf '\0'; ls"
         targets, _, listing = self.shell.run(script).partition(b"\0")
@@ -72,7 +72,7 @@ class DirectorySite(SecondSite):
     def _publishing(self, name: str, *, complete: bool) -> str:
         while name in self._names:  # The clock was set back, or the snapshot is copied for the second time.
             name = name_at(made_unix_s(name) + 1)
-        directory, link = Copy(name, complete).directory, _LATEST if complete else _LATEST_INCOMPLETE
+        directory, link = SiteCopy(name, complete).directory, _LATEST if complete else _LATEST_INCOMPLETE
         publish = f"ln -sfT {directory} .hactl-latest; mv -T {self._WORK} {directory}"
         publish += f"; rm -f {_LATEST_INCOMPLETE}" * complete + f"; mv -T .hactl-latest {link}"
         return f"sync -f .; {publish}; sync -f ."
@@ -120,7 +120,7 @@ class DirectorySite(SecondSite):
         blocks, block_bytes = self.shell.run("stat -f -c '%f %S' .").split()
         return int(blocks) * int(block_bytes)
 
-    def _used_only_by(self, older: list[Copy], linked: list[Copy]) -> int:
+    def _used_only_by(self, older: list[SiteCopy], linked: list[SiteCopy]) -> int:
         """du counts a file for the first directory that has it."""
         names = " ".join(copy.directory for copy in linked + older)
         sizes = self.shell.run(f"exec du -sxB1 {names}", doing="making room").splitlines()
@@ -133,7 +133,7 @@ class DirectorySite(SecondSite):
             self._remove_copy(copy)
         return ""
 
-    def _remove_copy(self, copy: Copy) -> None:
+    def _remove_copy(self, copy: SiteCopy) -> None:
         """A copy loses its name before its files, so every directory that has a date is whole."""
         script = f"rm -rf {_OLD}; mv -T {copy.directory} {_OLD}; sync .; exec rm -rf {_OLD}"
         self.shell.run(script, doing=f"removing the copy {copy.directory}")

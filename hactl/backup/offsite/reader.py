@@ -12,7 +12,7 @@ from pathlib import Path
 from hactl.backup.offsite.copies import (
     EXPORTS,
     LACKS,
-    Copy,
+    SiteCopy,
     VolumeCopies,
     decode_lacks,
     in_listing,
@@ -54,11 +54,11 @@ class CopyFiles:
 class DirectoryReader:
     shell: SiteShell
 
-    def copies(self) -> list[Copy]:
+    def copies(self) -> list[SiteCopy]:
         return in_listing(self.shell.run("ls"))
 
     @contextmanager
-    def opened(self, copy: Copy) -> Iterator[CopyFiles]:
+    def opened(self, copy: SiteCopy) -> Iterator[CopyFiles]:
         yield CopyFiles(self.shell, f"cd {shlex.quote(copy.directory)}")
 
 
@@ -66,11 +66,11 @@ class DirectoryReader:
 class VolumeReader:
     shell: SiteShell
 
-    def copies(self) -> list[Copy]:
+    def copies(self) -> list[SiteCopy]:
         return VolumeCopies.of(self.shell).copies
 
     @contextmanager
-    def opened(self, copy: Copy) -> Iterator[CopyFiles]:
+    def opened(self, copy: SiteCopy) -> Iterator[CopyFiles]:
         """A volume has one place for a mounted snapshot, so each script verifies that it still has this one."""
         enter, stamp = f"cd {shlex.quote(self.shell.home)}.snapshot", f"stat -c %.9Y {EXPORTS}"
         self.shell.run(snapshot_command(self.shell, "mount", copy.name))

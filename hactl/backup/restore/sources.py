@@ -17,7 +17,7 @@ from fs.rules.table import ancestry, within
 from hactl.backup import catalog
 from hactl.backup.description import DESCRIPTION_NAME, FileSurvey, HollowFile
 from hactl.backup.metadata import keeping_times, opened, path_of
-from hactl.backup.offsite.copies import EXPORTS, Copy
+from hactl.backup.offsite.copies import EXPORTS, SiteCopy
 from hactl.backup.offsite.reader import CopyFiles, DirectoryReader, VolumeReader, open_copies
 from hactl.backup.programs import BackupPrograms
 from hactl.backup.requests import OFFSITE, RESTIC
@@ -175,7 +175,7 @@ class SiteStore:
 
     @contextmanager
     def opened(self, backup: StoredBackup) -> Iterator[BackupContents]:
-        with self._site.opened(Copy(name=backup.id, complete=backup.complete)) as files:
+        with self._site.opened(SiteCopy(name=backup.id, complete=backup.complete)) as files:
             yield _SiteContents(files)
 
 
