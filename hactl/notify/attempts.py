@@ -4,7 +4,7 @@ There is no queue. Each attempt has a new message with all that is due, so no me
 
 - A message that has certainly not arrived is tried again until it does.
 - A message that may have arrived is repeated only after each time in `REPEAT_S`.
-- Further news end the wait for the next attempt. A new problem also ends the wait for a slow server.
+- Further news ends the wait for the next attempt. A new problem also ends the wait for a slow server.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Attempts:
         self._began_s = now_s
 
     def end(self, delivery: Delivery, now_s: float) -> bool:
-        """Returns whether the news count as reported."""
+        """Returns whether the news counts as reported."""
         self._began_s = None
         if not delivery.deferred:
             self._deferred_since_s = None

@@ -19,7 +19,7 @@ class Coverage:
     """What a node with quorum has current knowledge of."""
 
     nodes: Collection[str] = ()
-    unheard: Collection[str] = ()
+    unreported: Collection[str] = ()
     """The nodes without a current and complete report."""
     silent: Collection[str] = ()
     """The nodes that do not share the problems that only they can see."""
@@ -34,8 +34,8 @@ class Coverage:
             return False
         # A volume also leaves the status when the only nodes that see its disks are away.
         if seen_by is SeenBy.ALL_NODES or (problem.volume and problem.volume not in self.volumes):
-            return not self.unheard
-        return seen_by is not SeenBy.SUBJECT or not any(node in self.unheard for node in problem.nodes)
+            return not self.unreported
+        return seen_by is not SeenBy.SUBJECT or not any(node in self.unreported for node in problem.nodes)
 
     def lacks_subject(self, problem: Problem) -> bool:
         """Returns whether its volume or all its nodes were removed or renamed."""
@@ -45,7 +45,7 @@ class Coverage:
 
 
 def is_superseded(problem: Problem, present: Iterable[Problem]) -> bool:
-    """Returns whether it goes on under another key: on further nodes, on the next primary, or as a worse problem."""
+    """Returns whether it continues under another key: on further nodes, on the next primary, or as a worse problem."""
     kind = kind_by_code(problem.code)
     is_anywhere = not problem.nodes or kind.seen_by is SeenBy.PRIMARY
     alike = (other for other in present if other.code in (problem.code, *kind.hidden_by))

@@ -93,13 +93,17 @@ class ProblemSurvey:
 
     def _coverage(self, state: ClusterStatus, sharing: set[str]) -> Coverage:
         nodes = {member.name for member in state.nodes}
-        heard = {name for name, report in self.node.facts().working() if report and not report.scanning}
-        heard |= {member.name for member in state.nodes if member.votes_only and member.reachable}
+        reporting = {name for name, report in self.node.facts().working() if report and not report.scanning}
+        reporting |= {member.name for member in state.nodes if member.votes_only and member.reachable}
         volumes = {volume.name for volume in state.volumes} | {volume.name for volume in state.missing_volumes}
         doubted = {problem.volume for problem in state.problem_details if problem.code == VOLUME_UNKNOWN.code}
         # A primary begins its chores after the grace period, and knows the space after its first inspection.
         serving = (volume for volume in state.volumes if volume.state == VolumeState.SERVING and volume.space)
         checked = {volume.name for volume in serving if not volume.in_transit and volume.name not in doubted}
         return Coverage(
-            nodes=nodes, unheard=nodes - heard, silent=nodes - sharing, volumes=volumes, unchecked=volumes - checked
+            nodes=nodes,
+            unreported=nodes - reporting,
+            silent=nodes - sharing,
+            volumes=volumes,
+            unchecked=volumes - checked,
         )

@@ -380,7 +380,7 @@ def _key(plain):
 
 
 def check_evidence(model, storm):
-    """News of a returning fault need a few seconds to reach the node that writes the message."""
+    """News of a returning fault needs a few seconds to reach the node that writes the message."""
     for _, notice in model.received:
         written_s = notice["unix_s"] - EPOCH_S - int(notice["node"][1:])
         for each in (each for each in notice["problems"] if each["state"] == "resolved"):

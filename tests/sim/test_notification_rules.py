@@ -163,7 +163,7 @@ async def test_a_failed_backup_is_not_resolved_by_a_move_a_stop_or_the_death_of_
 
 
 @story()
-async def test_a_resolution_waits_for_worse_news_that_are_not_due_yet(model):
+async def test_a_resolution_waits_for_worse_news_that_is_not_due_yet(model):
     await lasting(model, BACKUP, 60)
     await model.run(25)
     model.members[1].is_up = False

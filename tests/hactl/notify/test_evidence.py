@@ -28,11 +28,11 @@ def test_no_kind_ends_while_its_volume_or_its_observer_is_out_of_sight():
     assert covered(ALL, "v1", "n1", observer="n2") == CATALOGUE.keys()
     assert not covered(replace(ALL, unchecked={"v1"}), "v1")
     assert not covered(replace(ALL, silent={"n2"}), observer="n2")
-    assert not covered(replace(ALL, volumes=(), unheard={"n2"}), "v1")
+    assert not covered(replace(ALL, volumes=(), unreported={"n2"}), "v1")
 
 
 def test_only_what_other_nodes_see_ends_while_its_node_is_away():
-    assert covered(replace(ALL, unheard={"n1"}), "v1", "n1") == VISIBLE_WITHOUT_THEIR_NODE
+    assert covered(replace(ALL, unreported={"n1"}), "v1", "n1") == VISIBLE_WITHOUT_THEIR_NODE
 
 
 def test_each_kind_is_hidden_only_by_kinds_that_exist():
@@ -40,7 +40,7 @@ def test_each_kind_is_hidden_only_by_kinds_that_exist():
 
 
 @pytest.mark.parametrize(
-    ("before", "now", "goes_on"),
+    ("before", "now", "continues"),
     [
         ("volume-almost-full v1", "volume-full v1", True),
         ("volume-almost-full v1", "volume-full v2", False),
@@ -51,5 +51,5 @@ def test_each_kind_is_hidden_only_by_kinds_that_exist():
         ("path-lost v1 n1", "path-lost v1 n2", False),
     ],
 )
-def test_a_problem_may_go_on_under_another_key(before, now, goes_on):
-    assert is_superseded(problem(*before.split()), [problem(*now.split())]) == goes_on
+def test_a_problem_may_continue_under_another_key(before, now, continues):
+    assert is_superseded(problem(*before.split()), [problem(*now.split())]) == continues
