@@ -4,14 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from hactl.api.status.problems import CHECKS  # noqa: F401 (It fills the catalogue of kinds.)
+import hactl.daemon.parts  # noqa: F401 (Its features fill the catalogue of kinds.)
 from hactl.notify.evidence import Coverage, is_superseded
 from hactl.notify.ledger import SeenProblem
 from hactl.problems.kinds import CATALOGUE
 
 ALL = Coverage(nodes={"n1", "n2"}, volumes={"v1"})
 VISIBLE_WITHOUT_THEIR_NODE = {
-    "node-unreachable", "node-fenced", "service-impaired", "volume-unusable", "volume-moving"
+    "node-unreachable", "node-fenced", "service-impaired", "volume-unusable", "volume-moving",
+    "restore-unfinished",
 }  # fmt: skip
 
 
