@@ -6,7 +6,7 @@ import asyncio
 import os
 import shutil
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -61,7 +61,10 @@ class Cluster:
             self._serve(volume)
 
     def begin(self, number: int, night: Night) -> None:
-        self._number, self._night = number, night
+        """The afternoon is skipped. A hactld that still waits for a run to start is restarted, so it misses nothing."""
+        for volume in {job.volume for job in self._starts}:
+            self._serve(volume)
+        self._number, self._night, self._starts = number, night, []
         self.events = {job: Events() for job in self._settings}
 
     def _serve(self, name: str) -> None:
@@ -101,6 +104,9 @@ class Cluster:
         elif job not in self._units and job not in self._starts:
             self._starts.append(job)
 
+    def is_running(self, job: Job) -> bool:
+        return job in self._units
+
     def look(self, job: Job) -> None:
         self._loop.run(self._schedules[job].look())
 
@@ -122,10 +128,11 @@ class Cluster:
         )
         return [*self._schedules[job].problems(), *problems.ages(scene)]
 
-    def work(self) -> None:
+    def work(self, *, without: Collection[Job] = ()) -> None:
         """Starts what is due. The runs work at the same time, and this returns when all have ended or are frozen."""
         for job in self._settings:
-            self.look(job)
+            if job not in without:
+                self.look(job)
         while self._starts:
             started, self._starts = self._starts, []
             for job in started:

@@ -39,7 +39,8 @@ class Nights:
         self._repository, self._site = Repository(top, Path("/srv/v1/fixed/stone")), DirectorySite(top)
         places = self._repository, self._repository, self._site, VolumeSite(sshd.home)
         self._oracles = {job: Oracle(job, place, POLICIES[job]) for job, place in zip(JOBS, places, strict=True)}
-        url = sshd.repository(self._repository.path) if seed % 2 else str(self._repository.path)
+        self._uses_sftp = bool(seed % 2)
+        url = sshd.repository(self._repository.path) if self._uses_sftp else str(self._repository.path)
         self._cluster = Cluster(top, {job: self._settings(job, sshd, url) for job in JOBS}, self._time(0, 0))
         self._cluster.after_run = self._after_run
         self._finders: set[Job] = set()
@@ -91,11 +92,14 @@ class Nights:
         return "; ".join([*faults, *filter(None, lines)])
 
     def _pass_time(self, start_s: float, end_s: float) -> None:
+        """Over sftp, restic waits a minute of real time before it gives up on a full disk, so that is tried once."""
         cluster = self._cluster
+        is_slow = self._uses_sftp and (self._repository.disk / "filler").exists()
         cluster.now_s = max(cluster.now_s, start_s)
         while cluster.now_s < end_s:
             self._repository.age_locks(cluster.now_s)
-            cluster.work()
+            failing = [job for job in self._checked if is_slow and cluster.events[job].runs]
+            cluster.work(without=[job for job in failing if not cluster.is_running(job)])
             cluster.now_s += _TICK_S
 
     def _administer(self, night: Night) -> None:
