@@ -30,7 +30,7 @@ def _ssh_key(context: click.Context, option: click.Parameter, path: Path | None)
         raise click.BadParameter(f"{path} is not a private SSH key")
     if "ENCRYPTED" in text or (found[1] == "OPENSSH " and not found[2].startswith(_WITHOUT_CIPHER)):
         remedy = "create a key with `ssh-keygen -t ed25519 -N ''`"
-        raise click.BadParameter(f"{path} has a passphrase, which nobody can enter during a backup; {remedy}")
+        raise click.BadParameter(f"{path} has a passphrase, which a scheduled backup cannot enter; {remedy}")
     return _lines(text)
 
 

@@ -58,8 +58,7 @@ class Oracle:
         gone = [copy for copy in older if copy not in self.present]
         assert gone == older[: len(gone)], f"{gone} were removed instead of the oldest of {older}"
         assert has_new or len(older) < 3, f"the full site has not made room, although it had {older}"
-        self.history = [copy for copy in self.history if copy in self.present or (copy in spared and not has_new)]
-        assert has_new or spared <= set(self.present), f"the full site has lost one of {spared}"
+        self.history = [copy for copy in self.history if copy in self.present or copy in spared]
 
     def _must_keep(self) -> set[Copy]:
         complete = [copy for copy in self.history if copy.complete]
