@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 import click
@@ -13,10 +14,11 @@ from hactl.backup.requests import KINDS, BackupRun, ManageBackup
 from hactl.cli.changes import changing, end_with_plan, plan_option, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import VOLUME, warn
-from hactl.errors import RequestRefused
+from hactl.errors import NoAnswer, RequestRefused
 from hactl.protocol.client import call
 from hactl.protocol.nodes import GetOtherReleases, refuse_mixed_releases
 
+_UNANSWERED_MAX = 7
 _END_S = 200.0
 """systemd kills a run that has not ended after 90 s, and waits as long again."""
 
@@ -34,7 +36,14 @@ def _wait(
     def show(run: BackupRun) -> str:
         return text or f"{request.node} is {DOING.get(run.step, 'working')}"
 
-    return wait_until(done, lambda: call(request), show, what="the backup", timeout_s=timeout_s, slowly=lambda _: True)
+    def read() -> BackupRun:
+        """A backup keeps its node busy, and each of these requests may be repeated."""
+        for _ in range(_UNANSWERED_MAX):
+            with suppress(NoAnswer):
+                return call(request)
+        return call(request)
+
+    return wait_until(done, read, show, what="the backup", timeout_s=timeout_s, slowly=lambda _: True)
 
 
 @click.command("run")

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import json
 import os
+from itertools import cycle
 from random import Random
 from types import SimpleNamespace
 
@@ -16,7 +17,7 @@ from hactl.backup.problems import ages
 from hactl.backup.progress import RunRecord
 from hactl.backup.requests import BackupRun
 from hactl.backup.settings import DAY_S
-from hactl.errors import HaError
+from hactl.errors import HaError, NoAnswer
 from hactl.protocol.phases import VolumePhase
 from tests.hactl.backup.primary import MIDNIGHT_S, Hangs, Killed, Primary
 from tests.next_steps import ends, remedies_in
@@ -295,6 +296,19 @@ def test_a_scheduled_run_that_has_just_begun_does_not_stand_for_an_ordered_one(p
     primary.pass_time(10)
     with pytest.raises(HaError, match="another run has just begun"):
         primary.loop.run(primary.driver._schedule(primary.volume, "restic").order("", check=False))
+
+
+def test_the_command_keeps_waiting_when_a_busy_primary_misses_an_answer(primary, place, monkeypatch):
+    answers = cycle([False, True])
+
+    def call(request):
+        reply = primary._answer(request)
+        if not next(answers):
+            raise NoAnswer("hactld of n1 did not answer")
+        return reply
+
+    monkeypatch.setattr("hactl.backup.control.call", call)
+    assert "is complete" in primary.hactl("volume backup run v1 restic") and place.calls.count("copy") == 1
 
 
 def test_a_unit_that_does_not_begin_is_reported(primary, monkeypatch):
