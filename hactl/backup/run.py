@@ -69,6 +69,7 @@ class BackupJob:
         match step:
             case Step.COPY:
                 with self.source.snapshot(outcomes.success_unix_s) as snapshot:
+                    self.programs.progress.begin(step)  # The text about the snapshot no longer applies.
                     snapshot = replace(snapshot, lineage=None) if outcomes.reads_all else snapshot
                     result = self._copy(snapshot, is_damaged=bool(outcomes.damage))
                 if not snapshot.refusal:
