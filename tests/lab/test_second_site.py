@@ -77,7 +77,8 @@ def test_a_copy_that_lacks_a_long_path_leaves_the_last_complete_one_held(lab):
     *_, kept, (newest, hold) = holds(other)
     assert (kept, hold) == ((complete[0], "offsite"), "offsite-incomplete")
     other.sh(f"hactl volume snapshot mount v1 {newest}", timeout_s=90)
-    saved = other.sh("cat /srv/v1.snapshot/{note,.hactl-lacks}; hactl volume snapshot unmount v1", timeout_s=90)
+    saved = other.sh("cd /srv/v1.snapshot && cat note .hactl-lacks")
+    hactl(other, "volume snapshot unmount v1")
     assert saved.startswith("saved") and "File name too long" in saved
     node.sh("rm -r /srv/v1/deep")
     copy(node)
@@ -87,13 +88,13 @@ def test_a_copy_that_lacks_a_long_path_leaves_the_last_complete_one_held(lab):
 def test_a_second_site_that_has_run_full_keeps_its_last_copy_and_recovers(lab):
     node, other = lab.hosts["n1"], lab.hosts["n4"]
     complete = holds(other)[-1]
-    other.sh("fallocate -l $(($(df --output=avail -B1 /srv/v1 | tail -n 1) - 2**23)) /srv/v1/.hactl-ballast")
+    other.sh("fallocate -l $(($(df --output=avail -B1 /srv/v1 | tail -n 1) - 8388608)) /srv/v1/.hactl-ballast")
     node.sh("mkdir /srv/v1/z; head -c 48M /dev/urandom >/srv/v1/z/large", timeout_s=120)
     assert "no room" in copy(node, fails=True)
     assert holds(other)[-1] == complete
-    node.sh("rm /srv/v1/z/large; head -c 2M /dev/urandom >/srv/v1/notes/small")
+    node.sh("rm /srv/v1/z/large; head -c 2M /dev/urandom >/srv/v1/small")
     copy(node)
-    assert other.sh("sha1sum </srv/v1/notes/small") == node.sh("sha1sum </srv/v1/notes/small")
+    assert other.sh("sha1sum </srv/v1/small") == node.sh("sha1sum </srv/v1/small")
     other.sh("rm /srv/v1/.hactl-ballast")
 
 
