@@ -157,7 +157,7 @@ def test_all_checksums_are_compared_after_each_reason_for_doubt_and_not_otherwis
         assert describe(site.newest()) == describe(site.files), name
 
 
-def test_silent_damage_is_mended_and_reported_within_one_cycle(site):
+def test_silent_damage_is_repaired_and_reported_within_one_cycle(site):
     for number in range(40):
         (site.files / str(number)).write_text("right")
     os.link(site.files / "0", site.files / "link")

@@ -53,5 +53,5 @@ def test_a_night_with_1_percent_of_changes_reads_at_most_10_percent(kind, tmp_pa
         shares = {name: (count - before[name]) / data_bytes for name, count in counters().items()}
         print(f"the next took {time.monotonic() - began:.1f} s, and read", {k: f"{v:.1%}" for k, v in shares.items()})
         subprocess.run(["diff", "-rq", "--exclude=.hactl-*", site.files, site.previous()], check=True)
-        # The starts of sshd and other programs read about 7 MiB, which would distort the share of a smaller tree.
+        # The starts of sshd and other programs read some MiB, which would distort the share of a smaller tree.
         assert all(0.01 < share <= 0.1 for name, share in shares.items() if "disk" in name or FILES >= 100_000)

@@ -25,7 +25,7 @@ class VolumeSite(SecondSite):
         self._separate_links()
         self._send_tree("--inplace")
         lacked = len(scan.lacks)
-        # With both --sparse and --inplace, rsync 3.2.7 can leave old data where a file now has zeros. This mends that.
+        # With both --sparse and --inplace, rsync 3.2.7 can leave old data where a file now has zeros. This fixes it.
         _, repaired = self._compare("--inplace")
         if len(scan.lacks) > lacked:
             self._remove_extraneous()
