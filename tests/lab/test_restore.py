@@ -42,8 +42,9 @@ setfacl -m user:1600:rwx -m default:group:2600:r-x . home; echo hidden >.hactl-n
 echo kept >archive/contract; echo line >archive/log; chattr +i archive/contract archive; chattr +a archive/log
 mkdir project; chattr +P -p 7 project; head -c 100k /dev/urandom >project/plan; ln -s plan project/link
 mkdir -p home/alice/.snapshots; cd home/alice; echo mine >.snapshots/file; echo first >report.odt; ln report.odt second
-head -c 12M /dev/urandom >image; truncate -s 161M image; ln image 'image [copy]'; setfattr -n user.kind -v disk image
-head -c 8k /dev/urandom >small; truncate -s 3M small; head -c 1M /dev/zero >zeros
+dd if=/dev/urandom of=image bs=1M count=1 iflag=fullblock; truncate -s 161M image
+ln image 'image [copy]'; setfattr -n user.kind -v disk image
+head -c 8k /dev/urandom >small; truncate -s 3M small; dd if=/dev/zero of=zeros bs=1M count=1
 ln -s report.odt link; ln -s "$(printf 'caf\351')" latin; mkfifo pipe; chown -hR 1500:2500 .; chmod 4750 small
 setquota -u 1500 40M 50M 100 200 /srv/v1; setquota -g 2500 0 60M 0 0 /srv/v1; setquota -P 7 0 4M 0 0 /srv/v1
 setquota -t -u 3600 7200 /srv/v1; sync -f .
@@ -106,14 +107,14 @@ def mount_again(client):
     client.sh(script, timeout_s=120)
 
 
-def install_programs(lab, work):
-    install_packages([lab.hosts[name] for name in SERVERS], ["restic", "rsync", "acl", "attr"], work)
-    in_parallel(lambda name: lab.hosts[name].sh("sync"), SERVERS)
+def install_programs(lab, names, work):
+    work.mkdir()
+    install_packages([lab.hosts[name] for name in names], ["restic", "rsync", "acl", "attr"], work)
+    in_parallel(lambda name: lab.hosts[name].sh("sync"), names)
 
 
 def fill_and_back_up(lab, folder):
-    install_programs(lab, folder)
-    install_packages([lab.hosts["n4"]], ["rsync"], folder)
+    install_programs(lab, (*SERVERS, "n4"), folder / "first")
     lab.hosts["n4"].sh("mkdir -p /backup /var/backups")
     prepare(lab)
     follow(lab.hosts["n1"], SET_UP)
@@ -200,7 +201,7 @@ def test_a_volume_is_rebuilt_after_the_loss_of_all_hosts(lab, saved, secrets, st
         for files in ("*.cow", "disk*.img"):
             lose_host(lab, name, files)
     wait_for_leader(start_cluster(lab, print))
-    install_programs(lab, folder)
+    install_programs(lab, SERVERS, folder / f"again-{step}")
     node.command.run(["tar", "-C", "/root", "-x"], input=secrets)
     advice = follow(node, f"! {{ {scripts[step]} }}")
     assert "--address 10.77.1.50/24 --export none --snapshots --mount-options usrquota,grpquota,prjquota" in advice

@@ -47,7 +47,7 @@ class BackupContents(Protocol):
     """One backup. Paths are relative to the root of the volume. The methods raise HaError or OSError."""
 
     keeps_holes: bool
-    """`fetch` leaves a hole wherever a file has a block of zeros."""
+    """The last `fetch` has left a hole wherever a file has a block of zeros."""
 
     def description(self) -> bytes | None:
         """A backup of release 0.5.0 has none."""
@@ -196,8 +196,14 @@ class _SiteContents:
 
     def fetch(self, path: str, tree: Path, survey: FileSurvey) -> None:
         tree.mkdir()
-        # rsync 3.2.7 takes a name with a backslash and a wildcard for one that it has not requested.
-        self.files.fetch(os.fsencode(path), tree, "--ignore-missing-args", *["--trust-sender"] * ("\\" in path))
+        options = ["--ignore-missing-args"]
+        if "\\" in path:  # rsync 3.2.7 takes a name with a backslash and a wildcard for one that it has not requested.
+            options.append("--trust-sender")
+        # With --sparse, rsync writes 1 KiB at a time, and a volume with exports may be mounted `sync`.
+        hollow = (name for file in survey.hollow for name in file.paths)
+        self.keeps_holes = not (path and survey.count) or any(within(f"/{name}", f"/{path}") for name in hollow)
+        options += ["--no-sparse"] * (not self.keeps_holes)
+        self.files.fetch(os.fsencode(path), tree, *options)
         self.files.run("true")  # A copy that has expired meanwhile may have given only a part of its files.
 
 

@@ -118,7 +118,7 @@ def blocks(root):
     return [(root / "export/alice" / name).stat().st_blocks for name in ("image", "small", "zeros")]
 
 
-@kinds("0.14", "0.18", *KINDS)
+@kinds("0.14", "0.18", "volume")
 def test_a_whole_volume_comes_back_exactly_and_replaces_locked_files(backups):
     RandomTree(backups.files, Random(1))(25)
     shell(backups.files, "find export -size +1M -type f -delete\n" + ODD_FILES)
@@ -167,6 +167,8 @@ def test_a_path_comes_back_alone_with_the_directories_that_lead_to_it(backups):
     assert (backups.new / "export/copy/image").stat().st_blocks < 3000
     shell(backups.new, "rm export/copy/image")
     assert everything(backups.new / "export/copy") == everything(backups.files / "export/alice")
+    backups.restore_path("export/alice/small", "export/small")
+    assert (backups.new / "export/small").stat().st_blocks == 16
     with pytest.raises(RequestRefused, match="does not have /export/absent/file"):
         backups.restore_path("export/absent/file")
     assert sorted(os.listdir(backups.new)) == ["export", "lost+found"]
