@@ -96,7 +96,7 @@ def _fetch(area: StagingArea, chosen: ChosenBackup, survey: FileSurvey) -> None:
     if area.fstype == "ext4":  # e2fsck would report its absence as damage.
         (area.tree / "lost+found").mkdir(0o700, exist_ok=True)
     knows_holes = chosen.description is not None
-    locks = area.mend(chosen.contents, survey, knows_holes=knows_holes, placement=lambda _, __, saved, ___: saved)
+    locks = area.repair(chosen.contents, survey, knows_holes=knows_holes, placement=lambda _, __, saved, ___: saved)
     lock(area.tree, {path: flags for path, flags in locks.items() if "/" in path})  # The others have yet to move.
     area.sync()
 

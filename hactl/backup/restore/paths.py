@@ -88,7 +88,7 @@ class PathRestore:
             while self._lacks_directory():
                 self.source = self.target = dirname(self.target)
             knows_holes = chosen.description is not None
-            locks = area.mend(chosen.contents, chosen.survey, knows_holes=knows_holes, placement=self._placement)
+            locks = area.repair(chosen.contents, chosen.survey, knows_holes=knows_holes, placement=self._placement)
             area.sync()  # After a crash, a file that has its name must also have its contents.
             with open_below(tree, dirname(self.source)) as old, open_below(area.root, dirname(self.target)) as new:
                 self._merge(old, new, basename(self.source), self.target)

@@ -81,12 +81,12 @@ class StagingArea:
             FileAttributes().apply(work)
         contents.fetch(path, self.tree, survey)
 
-    def mend(
+    def repair(
         self, contents: BackupContents, survey: FileSurvey, *, knows_holes: bool, placement: Placement
     ) -> dict[str, int]:
         """Adds what the program has lost. A locked file cannot be moved, so it returns the locks by path instead."""
         with opened(str(self.tree)) as tree:
-            mender = _Mender(
+            repairs = _TreeRepair(
                 tree=tree,
                 programs=self.programs,
                 survey=survey,
@@ -95,8 +95,8 @@ class StagingArea:
                 flags=KEPT_FLAGS if self.fstype == "ext4" else KEPT_FLAGS & ~ONLY_EXT4,
                 placement=placement,
             )
-            visit(user_entries(tree), (FileAttributes(), FileAttributes()), mender.mend)
-        return mender.locks
+            visit(user_entries(tree), (FileAttributes(), FileAttributes()), repairs.repair)
+        return repairs.locks
 
     def sync(self) -> None:
         syncfs(self.root)
@@ -142,7 +142,7 @@ _Both = tuple[FileAttributes, FileAttributes]
 
 
 @dataclass(slots=True, kw_only=True)
-class _Mender:
+class _TreeRepair:
     tree: int
     programs: BackupPrograms
     survey: FileSurvey
@@ -154,7 +154,7 @@ class _Mender:
     _created: dict[tuple[int, int], str] = field(default_factory=dict)
     """A path of each special file with several names that was created again, by its old inode and its project."""
 
-    def mend(self, path: str, above: _Both) -> tuple[_Both, Iterable[str]]:
+    def repair(self, path: str, above: _Both) -> tuple[_Both, Iterable[str]]:
         full = f"{path_of(self.tree)}/{path}"
         with Tolerated(errno.ENAMETOOLONG):  # rsync can create a longer path than this one may be.
             status = os.lstat(full)
