@@ -19,7 +19,7 @@ RELEASE ?= this
 LABS ?= 1
 LAB_TESTS ?= lab and not long
 UNIT_TESTS = $(PY) -m pytest -m "not lab and not sim" --ignore tests/lab -n 4 --dist worksteal
-LAB_FOLDERS := tests/lab tests/hwlab tests/contract
+LAB_FOLDERS := tests/lab tests/hwlab tests/contract tests/nights tests/hactl/backup
 
 .PHONY: help drill test test-more more-sim more-lab-tests test-all check unit-tests check-page screenshot reference deb sim soak lab-tests lab-tests-long release lab-soak judge bench bench-fence setup setup-dev setup-browser image down clean
 

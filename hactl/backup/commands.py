@@ -64,7 +64,7 @@ def stored_settings(volume: str) -> dict[str, BackupSettings]:
 @click.argument("volume", type=VOLUME)
 @json_option
 def backup_show(volume: str, json_wanted: bool) -> None:
-    """Show the destinations of a volume, the progress of a run, and what has gone wrong."""
+    """Show the destinations, progress and errors of backups."""
     found, stored, rows = volume_status(volume), stored_settings(volume), []
     for kind in (kind for kind in KINDS if kind in stored or kind in found.backups):
         settings, run = stored.get(kind), BackupRun()
