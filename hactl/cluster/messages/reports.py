@@ -14,6 +14,9 @@ from hactl.protocol.changes import LunLayout
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import LEGS_DIFFER, ComparisonStatus, NfsStatus, SpaceStatus
 
+STATE_UNCHECKED = "the state directory has not been checked yet"
+"""The value of `Report.unfit` until the first check has ended."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class OrderNumber(FromAnyRelease):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from fs.kernel.threads._pool import CallQueue
+from hactl.cluster.messages.reports import STATE_UNCHECKED
 from hactl.volume.record import Records
 
 _log = logging.getLogger(__name__)
@@ -27,7 +28,7 @@ class StateCheck:
     changed: Callable[[], None]
     names: Callable[[], Iterable[str]]
     """The records that a takeover on this node may have to write."""
-    trouble: str = "the state directory has not been checked yet"
+    trouble: str = STATE_UNCHECKED
     """Why this node can take no volume, "" = it can."""
     full: bool = False
     """Only the state with reserved space can be written."""
