@@ -3,6 +3,8 @@
 import ast
 import re
 import shlex
+import subprocess
+import sys
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -14,7 +16,7 @@ from hactl.problems.kinds import CATALOGUE
 from tests.next_steps import commands_in, remedies_in
 from tests.test_manual import parse
 
-import_module("hactl.api.handlers")  # It loads every check, and with them all kinds.
+import_module("hactl.daemon.parts")  # It loads every check, and with them all kinds.
 TOP = Path(__file__).parent.parent
 CHECKS = sorted(path for path in (TOP / "hactl").rglob("*.py") if "= ProblemKind(" in path.read_text())
 ADVISERS = [TOP / "hactl/api/node_status.py", TOP / "hactl/cluster/witness.py"]
@@ -45,6 +47,15 @@ def texts(node: ast.AST):
 def name_of(command: str) -> str:
     """Returns the command without `hactl` and without its arguments."""
     return re.match(r"(?:hactl )?([a-z][a-z-]*(?: [a-z][a-z-]*(?= |$))*)", command)[1]
+
+
+def test_hactld_loads_every_kind_of_problem():
+    """Otherwise it would show the problem of another node as `reported`."""
+    script = "import sys, hactl.daemon.parts; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", script], cwd=TOP, text=True).split()
+    assert {".".join(path.relative_to(TOP).with_suffix("").parts).removesuffix(".__init__") for path in CHECKS} <= {
+        *loaded
+    }
 
 
 @pytest.mark.parametrize("code", sorted(CATALOGUE))

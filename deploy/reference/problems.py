@@ -13,7 +13,7 @@ which `hactl status` fails for the problem. Each code links to its runbook."""
 
 
 def page() -> str:
-    import_module("hactl.api.handlers")  # It loads every check, and with them all kinds.
+    import_module("hactl.daemon.parts")  # It loads every check, and with them all kinds.
     rows = [
         (
             f"[`{kind.code}`](../{kind.runbook})",

@@ -99,7 +99,7 @@ def remove_v2(lab):
 
 
 def test_the_reading_commands_run(lab):
-    import_module("hactl.api.handlers")  # It loads every check, and with them all kinds.
+    import_module("hactl.daemon.parts")  # It loads every check, and with them all kinds.
     steps = (kind.step.format(volume="v1", node="n1") for kind in CATALOGUE.values())
     for command in sorted({command for step in steps for command in commands_in(step) if is_reading(command)}):
         done = server(lab).command.run(["sh", "-c", f"{command} 2>&1"], timeout_s=200, check=False)

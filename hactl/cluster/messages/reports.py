@@ -342,13 +342,16 @@ class Assignment(FromAnyRelease):
     """An administrator's order caused it, and not a fault."""
     after_fault: bool = False
     """A fault caused it, and not an order or the start of the cluster."""
+    after_stop: bool = False
+    """The volume was stopped until now. `ordered` does not show that: a start can be ordered during any outage."""
     unhurried: bool = False
     """`source` may wait for its idle lock holders before it leaves."""
 
     @property
     def whole_outage_ms(self) -> int | None:
         """Returns None if the leader did not see the outage begin, as after a restart of all nodes."""
-        return self.outage_ms if self.ordered or self.left_unix_ms or self.heard_unix_ms or not self.source else None
+        is_seen = self.after_stop or self.left_unix_ms or self.heard_unix_ms or not self.source
+        return self.outage_ms if is_seen else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -238,6 +238,7 @@ def _give(plan: PlacementPlan, volume: str, facts: ClusterFacts) -> tuple[Placem
         "epoch_above": max(report.epoch_meant for report in facts.reports_of(volume).values()),
         "outage_ms": facts.now_ms - since_ms,
         "after_fault": cause is Cause.FAULT and (revoked is not None or (before is not None and not before.stop)),
+        "after_stop": before is not None and before.stop,
     }
     timed = replace(plan, outages={**plan.outages, volume: since_ms})
     return enact(Give(cause, volume, source, choice, details), timed, facts) or plan, ""

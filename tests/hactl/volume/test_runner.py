@@ -677,12 +677,12 @@ def test_the_recorder_learns_whether_clients_get_through(admitting):
     asyncio.run(go())
 
 
-@pytest.mark.parametrize("seen", [{}, {"ordered": True}, {"left_unix_ms": 1}, {"heard_unix_ms": 1}])
+@pytest.mark.parametrize("seen", [{}, {"after_stop": True}, {"left_unix_ms": 1}, {"heard_unix_ms": 1}])
 def test_an_outage_whose_beginning_the_leader_did_not_see_counts_as_a_long_one(seen):
     async def go():
         runtime, order = Rig().runtime, OrderNumber(term=1, number=1)
         runtime.executor.timeline.clock = HostClock(monotonic_s=lambda: 100, unix_ms=lambda: 0, pause_s=time.sleep)
-        runtime.assigned(Assignment(order=order, node="n2", source="n1", outage_ms=0, **seen), True)
+        runtime.assigned(Assignment(order=order, node="n2", source="n1", outage_ms=0, ordered=True, **seen), True)
         assert runtime.overdue == (not seen)
 
     asyncio.run(go())
