@@ -8,7 +8,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from fs.mount.lvm import metadata, on_disk
@@ -81,6 +81,7 @@ XDR = st.builds(lambda fields, zeros: b"".join(fields) + bytes(zeros), _FIELDS, 
 
 @seeded
 @given(arguments=XDR, credential=XDR, host=st.sampled_from(["127.0.0.1", "2001:db8::1"]), cut=st.integers(0, 60))
+@example(arguments=rpc.text("fe80::1%eth0") + bytes(40), credential=b"", host="127.0.0.1", cut=0)
 def test_every_call_to_an_nfs3_helper_gets_its_reply_and_asks_only_valid_questions(arguments, credential, host, cut):
     async def call_all():
         side, caller = SimpleNamespace(ask=ask, tell=tell), rpc.RpcCaller(host, 700, host, "udp")

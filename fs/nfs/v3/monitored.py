@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -60,7 +61,9 @@ class Monitored(NamedTuple):
 
 
 def host_address(name: str) -> str | None:
-    """Returns the usual form of an IP address, or None if the name is not one."""
+    """Returns the usual form of an IP address, or None if the name is not one. lockd gives a zone as a number."""
+    if not re.fullmatch(r"[^%]*(%[0-9]{1,10})?", name):
+        return None
     try:
         address = ipaddress.ip_address(name)
     except ValueError:
