@@ -345,6 +345,7 @@ class Node:
             standby=self.standby or self.config.me in self.orders().drained or self.view.waits_for is not None,
             without_state=self.view.waits_for is not None,
             unfit=unfit,
+            state_unchecked=not self.state_check.has_result,
             state_full=self.state_check.full,
             volumes=self.volumes.reports(unfit, reuse=self._reuses_reports),
             version=__version__,

@@ -16,6 +16,7 @@ from fs.nfs.tracking.entries import ClientInfo, parse_info
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
 from fs.peers import NfsClient
+from fs.shared.text import printable
 
 IDLE_S = 2
 """A client that sent nothing for longer counts as idle. One that only renews its lease does so every 2/3 of that."""
@@ -149,11 +150,6 @@ def short_name(name: bytes) -> str:
     text = name.decode("utf-8", "backslashreplace")
     linux = _LINUX.fullmatch(text)
     return printable(linux["host"] if linux else text)
-
-
-def printable(text: str) -> str:
-    """Escapes control and format characters. A client chooses its own name, which ends up in terminals and logs."""
-    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from fs.shared._libc import memfd_create, pidfd_open
+from fs.shared.text import printable
 from hactl.backup.progress import Progress, stalled
 from hactl.backup.settings import BackupSettings, SshHost
 from hactl.errors import HaError
@@ -131,8 +132,7 @@ class BackupPrograms(NamedTuple):
 
     def log(self, text: str) -> str:
         """Returns the line as it was logged. File names and other hosts may contribute any character."""
-        line = self.settings.without_secrets(text)
-        line = line if line.isprintable() else ascii(line)[1:-1]
+        line = printable(self.settings.without_secrets(text))
         print(line, file=sys.stderr, flush=True)
         return line
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from fs.shared.decode import FromAnyRelease
+from fs.shared.text import printable
 from hactl.backup.destination import Copied
 from hactl.backup.requests import RESTIC
 from hactl.backup.settings import DAY_S, BackupSettings
@@ -207,5 +208,5 @@ def _repeated(outcomes: Outcomes, step: Step, last: Outcome, now_unix_s: int, mo
 
 def _brief(text: str, most: int = _TEXT_CHARS) -> str:
     """The outcomes have a fixed space, and their texts reach terminals and mail."""
-    text = text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
+    text = printable(text)
     return text if len(text) <= most else f"{text[: most // 2 - 3]} ... {text[2 - most // 2 :]}"

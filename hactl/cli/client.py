@@ -11,6 +11,7 @@ from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 import click
 
+from fs.shared.text import printable
 from hactl.errors import CommandFailed
 from hactl.errors import Exit as Exit
 
@@ -68,7 +69,7 @@ class CommandGroup(click.Group):
 
 def harmless(text: str, *, keep: str = "\n") -> str:
     """Escapes what a terminal would act on. Names of disks, the output of other hosts and the like may contain that."""
-    return "".join(each if each.isprintable() or each in keep else ascii(each)[1:-1] for each in text)
+    return printable(text, keep=keep)
 
 
 def fail(text: str, code: Exit) -> NoReturn:

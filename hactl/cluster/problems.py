@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 
 from hactl.cluster.members import ClusterFacts, MemberFacts, hears_nothing
-from hactl.cluster.messages.reports import STATE_UNCHECKED
 from hactl.problems import Harm, Problem, ranked
 from hactl.problems.kinds import CRITICAL, SEE_LOG, SEE_VOLUME_LOG, WARNING, ProblemKind, SeenBy
 from hactl.protocol.status import UNREACHABLE, ClusterStatus, Wanted, votes_problem
@@ -263,7 +262,7 @@ def obstacles(node: MemberFacts, drained: bool = False) -> Iterator[Problem]:
     elif report.standby:
         yield NODE_DRAINED("drained locally", "if this lasts, run `hactl node resume` there")
     if report.unfit:  # A hactld that has just started is unfit until its first checks have run.
-        yield (NODE_JOINING if report.scanning or report.unfit == STATE_UNCHECKED else NODE_UNFIT)(report.unfit)
+        yield (NODE_JOINING if report.scanning or report.state_unchecked else NODE_UNFIT)(report.unfit)
     if report.scanning:
         yield NODE_JOINING("its hactld has not read all its disks yet")
     for volume, each in sorted(report.volumes.items()):

@@ -12,6 +12,7 @@ from functools import partial
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fs.model import interfaces
 from fs.shared.decode import FromAnyRelease
+from fs.shared.text import printable
 from hactl.config.local_disks import is_local
 from hactl.config.timing_profiles import GUEST_COMMAND, GUEST_RISK
 from hactl.doctor import packages
@@ -243,7 +244,7 @@ def _busy_volumes(blockers: Mapping[str, Blockers | str]) -> Iterator[HostFindin
 
 def describe_blockers(volume: str, users: Iterable[str]) -> str:
     """Local users choose the names of processes and files, so control characters are escaped."""
-    listed = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in ", ".join(users))
+    listed = printable(", ".join(users))
     effect = "ends processes that have a file or directory open, and any other use pauses clients for several seconds"
     return f"volume {volume} is in use locally; a planned move {effect}: {listed}"
 

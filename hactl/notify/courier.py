@@ -9,7 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from fs.nfs.clients import printable
+from fs.shared.text import printable
 from hactl.notify.requests import ATTEMPT_S, Delivery
 from hactl.protocol.codec import decode
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
-from fs.nfs.clients import printable
+from fs.shared.text import printable
 from hactl.notify.forms import LISTS_MAX, clipped, size_of
 from hactl.notify.ledger import DeferredMail, Ledger, SeenProblem
 from hactl.notify.policy import News, Overview

@@ -179,7 +179,7 @@ def test_clients_stay_out_after_a_failover_until_the_restore_is_cancelled_or_rep
     assert json.loads(other.sh("hactl export list v1 --json")) == []
     client.sh("mkdir -p /mnt/new; ! timeout 20 mount -t nfs4 -o vers=4.2,retry=0,nosharecache 10.77.1.50:/ /mnt/new")
     assert "unfinished" in hactl(other, "volume backup run v1 restic", fails=True)
-    assert "its restore has finished" in hactl(other, "export add v1 /home 10.77.1.0/24", fails=True)
+    assert "restore of volume v1 is unfinished" in hactl(other, "export add v1 /home 10.77.1.0/24", fails=True)
     node.power.on()
     await_served(other, "v1")
     follow(other, *commands_in(*steps()))

@@ -9,6 +9,7 @@ from dataclasses import replace
 from hactl.api.status.disks import local_devices
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import MirrorReport
+from hactl.cluster.messages.reports import member_state
 from hactl.protocol.codec import convert
 from hactl.protocol.status import LegAction, MirrorDisk, SickLeg, UnreadableBlock, VolumeStatus
 
@@ -26,8 +27,8 @@ def mirror_disks(
     """`served` has the states that the primary reports. Without them, only a lost host shows that a disk is away."""
     disks, down = [], {name for name, node in facts.nodes.items() if not node.alive}
     for wwid, text in (served or labelled).items():
-        state, _, silence = text.partition(", ")
-        reachable = False if silence or hosts.get(wwid) in down else True if served else None
+        state = member_state(text)
+        reachable = False if state != text or hosts.get(wwid) in down else True if served else None
         disks.append(MirrorDisk(wwid=wwid, node=hosts.get(wwid), state=state, reachable=reachable))
     return tuple(disks)
 

@@ -144,11 +144,11 @@ def volume_replace_lun(
 def _warn_unless_mirrored(name: str) -> None:
     """The replacement has succeeded, so a status that cannot be read must not change the exit code."""
     try:
-        states = look(name)[1].mirror.values()
+        states = {disk.state for disk in look(name)[1].disks}
     except HaError as error:
         warn(f"check with `hactl status` that volume {name} is mirrored again: {error}")
         return
-    if not all(state.startswith((MemberState.COMPLETE, MemberState.WITNESS)) for state in states):
+    if states - {MemberState.COMPLETE, MemberState.WITNESS}:
         warn(f"volume {name} is not mirrored again yet; `hactl status` shows the copy, or what it waits for")
 
 

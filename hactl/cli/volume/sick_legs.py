@@ -42,7 +42,7 @@ def volume_retry_leg(name: str, leg: str, overwrite: bool, yes: bool, planning: 
     """
     server, volume = _served_mirror(name)
     wwid = wwid_or_name(disk_of(leg, volume))
-    if volume.mirror.get(wwid, "witness").startswith("witness"):
+    if not any(disk.wwid == wwid and disk.state != "witness" for disk in volume.disks):
         fail(f"{leg} is not a leg of volume {name}; see `hactl volume show {name}`", Exit.USAGE)
     protected = _protected(volume, wwid)
     if protected and not overwrite:

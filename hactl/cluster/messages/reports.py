@@ -14,8 +14,10 @@ from hactl.protocol.changes import LunLayout
 from hactl.protocol.phases import VolumePhase
 from hactl.protocol.status import LEGS_DIFFER, ComparisonStatus, NfsStatus, SpaceStatus
 
-STATE_UNCHECKED = "the state directory has not been checked yet"
-"""The value of `Report.unfit` until the first check has ended."""
+
+def member_state(described: str) -> str:
+    """Decodes a value of `VolumeReport.mirror`. A suffix follows the `MemberState` if the disk does not answer."""
+    return described.partition(",")[0]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
@@ -296,6 +298,8 @@ class Report(FromAnyRelease):
     """The CHAP secrets of its sessions that began under an earlier cluster key and must last, by WWID."""
     slow: bool = False
     """Its hactld has recently been delayed."""
+    state_unchecked: bool = False
+    """It is `unfit` because the first check of its state directory has not ended."""
     has_own_problems: bool = False
     """Its status has a lasting problem that no other node can see."""
     problems: dict[str, ProblemReport] | None = None

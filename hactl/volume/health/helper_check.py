@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 
 from fencing.errors import is_shortage
 from fs.kernel.threads._pool import CallQueue
-from fs.nfs.clients import printable
+from fs.shared.text import printable
 
 _log = logging.getLogger(__name__)
 

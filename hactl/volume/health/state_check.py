@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from fs.kernel.threads._pool import CallQueue
-from hactl.cluster.messages.reports import STATE_UNCHECKED
 from hactl.volume.record import Records
 
 _log = logging.getLogger(__name__)
@@ -28,8 +27,9 @@ class StateCheck:
     changed: Callable[[], None]
     names: Callable[[], Iterable[str]]
     """The records that a takeover on this node may have to write."""
-    trouble: str = STATE_UNCHECKED
+    trouble: str = "the state directory has not been checked yet"
     """Why this node can take no volume, "" = it can."""
+    has_result: bool = False
     full: bool = False
     """Only the state with reserved space can be written."""
     low: str = ""
@@ -78,5 +78,5 @@ class StateCheck:
         if (trouble, full) != (self.trouble, self.full):
             if trouble:
                 _log.info("this node cannot take a volume: %s", trouble)
-            self.trouble, self.full = trouble, full
+            self.trouble, self.full, self.has_result = trouble, full, True
             self.changed()

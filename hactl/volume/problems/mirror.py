@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from fencing.label import MemberState
+from hactl.cluster.messages.reports import member_state
 from hactl.cluster.problems import absence_among
 from hactl.problems import Harm, Problem
 from hactl.problems.kinds import CRITICAL, WARNING, ProblemKind, SeenBy
@@ -108,13 +109,8 @@ def _difference(volume: VolumeStatus, found: ComparisonStatus) -> Problem:
     return LEGS_DIFFERENT(text, step)
 
 
-def _state(described: str) -> str:
-    """`VolumeReport.mirror` has a `MemberState`, which a comma and the disk's condition may follow."""
-    return described.partition(",")[0]
-
-
 def _complete(volume: VolumeStatus) -> list[str]:
-    return [wwid for wwid, state in volume.mirror.items() if _state(state) == MemberState.COMPLETE]
+    return [wwid for wwid, described in volume.mirror.items() if member_state(described) == MemberState.COMPLETE]
 
 
 MIRROR_DEGRADED = ProblemKind(
@@ -138,11 +134,11 @@ def members(scene: VolumeScene) -> Iterator[Problem]:
             if state in _IN_ORDER:
                 continue
             cause = absence_among([volume.hosts.get(wwid, "")], scene.cluster.facts)
-            if _state(state) == MemberState.WITNESS:
+            if member_state(state) == MemberState.WITNESS:
                 text = f"the mirror witness on {wwid} does not answer"
                 yield MIRROR_DEGRADED(text, planned=is_excused(scene), cause=cause)
-            elif _state(state) == MemberState.COMPLETE or not (is_single or wwid in sick):
-                copy = f" ({report.copy})" if report.copy and _state(state) == MemberState.COPYING else ""
+            elif member_state(state) == MemberState.COMPLETE or not (is_single or wwid in sick):
+                copy = f" ({report.copy})" if report.copy and member_state(state) == MemberState.COPYING else ""
                 yield MIRROR_DEGRADED(f"leg {wwid} is {state}{copy}", planned=is_excused(scene), cause=cause)
 
 

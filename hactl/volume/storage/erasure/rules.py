@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from fencing.acquisition.witness import is_witness
 from fencing.errors import FencingError, LabelProblem
 from fencing.label import Label, MemberState, age
-from fs.nfs.clients import printable
+from fs.shared.text import printable
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.copies import newest_report
 from hactl.config.local_disks import is_local, local_disks, withdrawn

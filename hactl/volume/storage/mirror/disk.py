@@ -31,7 +31,7 @@ from fs.kernel.record import Room
 from fs.kernel.threads._pool import POOL, CallQueue
 from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror.model import CopyProgress
-from fs.nfs.clients import printable
+from fs.shared.text import printable
 from fs.stack import Stack
 from hactl.cluster.messages import ComparisonReport, MirrorReport
 from hactl.config.local_disks import is_local
