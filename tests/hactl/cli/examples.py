@@ -7,6 +7,7 @@ from typing import Any
 from click.testing import CliRunner, Result
 
 from hactl.cli.main import main
+from hactl.cluster.messages.reports import member_state
 from tests.hactl.api.examples import status
 from tests.hactl.cluster.examples import SERVED
 
@@ -19,3 +20,12 @@ INIT = ["init", "demo", "--node", "n1=1,192.0.2.11", "--node", "n2=2,192.0.2.12"
 
 STATE = status(**SERVED)
 CONFIG_STATE: dict[str, Any] = STATE["config"]
+
+
+def with_disks(volume):
+    """Adds the list `disks`, as hactld derives it from `mirror`."""
+    disks = [
+        {"wwid": wwid, "node": None, "state": member_state(text), "reachable": member_state(text) == text}
+        for wwid, text in volume["mirror"].items()
+    ]
+    return {**volume, "disks": disks}

@@ -8,7 +8,7 @@ from hactl.cli.disks import orders
 from hactl.cli.volume import luns, mirror
 from hactl.protocol.changes import LunEdit, LunLayout
 from hactl.protocol.luns import ChangeProgress, ChangeStorage, CheckedLuns, CheckLuns
-from tests.hactl.cli.examples import run
+from tests.hactl.cli.examples import run, with_disks
 from tests.hactl.cli.test_volume import STATE, VOLUME, answer
 
 GROW = ("volume", "grow", "v1", "/dev/b")
@@ -56,14 +56,17 @@ def test_the_luns_at_the_end_of_the_order_decide_the_result(hactld, end, code, t
 @pytest.mark.parametrize("state", ["complete", "copying", "blank, unreachable"])
 def test_a_replacement_warns_if_it_ends_before_the_new_leg_is_complete(hactld, daemon, state):
     legs = {"a": "complete", "b": state, "w": "witness, unreachable"}
-    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": legs}]})
+    answer(daemon, {**STATE, "volumes": [with_disks({**VOLUME, "mirror": legs})]})
     hactld.layout, hactld.end = LunLayout(wwids=("a", "c", "w")), ChangeProgress(after=("a", "b", "w"))
     result = run("volume", "replace-lun", "v1", "c", "/dev/b")
     assert result.exit_code == 0 and ("not mirrored" in result.output) == (state != "complete")
 
 
 def test_a_finished_replacement_succeeds_although_the_status_is_then_unavailable(hactld, daemon, monkeypatch):
-    answer(daemon, {**STATE, "volumes": [{**VOLUME, "mirror": {"a": "complete", "c": "complete", "w": "witness"}}]})
+    answer(
+        daemon,
+        {**STATE, "volumes": [with_disks({**VOLUME, "mirror": {"a": "complete", "c": "complete", "w": "witness"}})]},
+    )
     hactld.layout = LunLayout(wwids=("a", "c", "w"))
     refusal = {"ok": False, "error": "hactld is starting", "kind": "RequestRefused"}
     monkeypatch.setattr(orders, "follow", lambda *_: daemon.update(status=refusal))

@@ -4,7 +4,7 @@ import pytest
 
 from fencing.label import FORMAT
 from hactl.protocol.changes import RetryLeg, ZeroBlocks
-from tests.hactl.cli.examples import STATE, run
+from tests.hactl.cli.examples import STATE, run, with_disks
 
 COMPARISON = {"every_days": 30, "percent": None, "equalizing": False, "ended_unix_s": None, "differing_bytes": None}
 WHOLE = {"mirror": {"naa.a": "complete", "naa.b": "complete", "naa.c": "witness"}, "comparison": COMPARISON}
@@ -17,7 +17,7 @@ def mirror(daemon, monkeypatch):
     def show(fields):
         nodes = [{**node, "label_format": FORMAT} for node in STATE["nodes"]]
         hosts = {"naa.a": "n1", "naa.b": "n2", "naa.c": "n3"}
-        volume = {**STATE["volumes"][0], **WHOLE, "hosts": hosts, **fields}
+        volume = with_disks({**STATE["volumes"][0], **WHOLE, "hosts": hosts, **fields})
         daemon["status"] = {"ok": True, "result": {**STATE, "nodes": nodes, "volumes": [volume]}}
 
     def begin(afterwards=None, **fields):
