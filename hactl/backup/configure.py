@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -175,14 +174,15 @@ def _servers(state: ClusterStatus, volume: VolumeStatus) -> tuple[list[str], boo
 
 
 def _ask(request: ProbeDestination, servers: list[str]) -> dict[str, ProbeResult]:
+    """The servers take turns, because restic 0.14 waits for a minute if another one's lock disappears as it reads."""
+
     def ask(node: str) -> ProbeResult:
         try:
             return call(replace(request, node=node))
         except HaError as error:
             return ProbeResult(error=str(error))
 
-    with ThreadPoolExecutor(len(servers)) as threads:
-        return dict(zip(servers, threads.map(ask, servers), strict=True))
+    return {node: ask(node) for node in servers}
 
 
 @click.command("remove")

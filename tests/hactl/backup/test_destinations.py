@@ -63,6 +63,7 @@ class Cluster:
         return None
 
     def _probe(self, request: ProbeDestination) -> ProbeResult:
+        assert not self._lock.locked(), "restic 0.14 stalls if the lock of another server disappears"
         with self._lock:
             self.probes.append(request)
             if request.create:
