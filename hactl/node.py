@@ -246,8 +246,12 @@ class Node:
         self._reuses_reports = False
         self.stepped()
 
-    def stepped(self) -> None:
-        self.dirty.set()
+    def stepped(self, can_wait: bool = False) -> None:
+        """With `can_wait`, the report is not even built before `HOLD_S` has passed."""
+        if can_wait:
+            self._hold()
+        else:
+            self.dirty.set()
         self.before_step()
 
     @property
@@ -290,8 +294,11 @@ class Node:
             self.members.add(self.config.me, 0, report)
             if before is None or not can_wait(before, report):
                 self._publish()
-            elif self._held is None:
-                self._held = asyncio.get_running_loop().call_later(HOLD_S, self._publish_held)
+            else:
+                self._hold()
+
+    def _hold(self) -> None:
+        self._held = self._held or asyncio.get_running_loop().call_later(HOLD_S, self._publish_held)
 
     def _publish(self) -> None:
         if self._held is not None:
@@ -302,7 +309,9 @@ class Node:
 
     def _publish_held(self) -> None:
         with contextlib.suppress(NodeWatchUnreachable):  # hactld is about to end
-            self._publish()
+            self.report_now()
+        self._held = None
+        self.dirty.set()
 
     def _lead(self, repeat: bool) -> None:
         """After a delay, hactld reads the views that have waited. Acting on those could revoke a healthy primary."""

@@ -168,7 +168,7 @@ class DaemonParts:
             gate=gate,
             clock=clock,
             changed=changed,
-            stepped=lambda: self.node.stepped(),
+            stepped=lambda can_wait: self.node.stepped(can_wait),
             keepalive=lambda: self.keepalive.send(),
             finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
             forbid=lambda volume, step: self.node.veto_reason(volume, step),

@@ -102,7 +102,7 @@ class NodeContext:
     is_move_due: Callable[[str, int], bool] = lambda uuid, epoch: False
     """Returns whether the volume got settings in this epoch that need a move to take effect."""
     is_removed: Callable[[str], bool] = lambda uuid: False
-    stepped: Callable[[], None] = lambda: None
+    stepped: Callable[[bool], None] = lambda can_wait: None
     """Like `changed`, for a volume that has cleared its own `reported`."""
     keepalive: Callable[[], None] = lambda: None
     """Tells node watch at once whether the volumes may be served without hactld."""

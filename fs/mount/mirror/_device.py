@@ -141,6 +141,11 @@ class MirrorDevice:
     def is_running(self) -> bool:
         return self._array.get("array_state") not in ("", "clear", "inactive")
 
+    @staticmethod
+    def pause_udev() -> None:
+        """Precedes a planned move. The removal of a device starts a worker of udev, as its creation does."""
+        _udev.pause()
+
     def withdraw(self) -> None:
         """Removes the devices above md."""
         with self._array.changing:

@@ -41,6 +41,9 @@ class Kernel:
             array.start_resync(dirty, held=bool(dirty) and len(legs) > 1)
             self.size = data_bytes
 
+    def pause_udev(self):
+        pass
+
     def withdraw(self):
         self.is_withdrawn = True
         with self.md.busy:

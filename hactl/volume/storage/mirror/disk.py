@@ -263,6 +263,7 @@ class MirroredDisk(FencedDisk):
             self._limited = keeper
 
     def end_background_io(self) -> None:
+        self.device.pause_udev()
         with suppress(HandleLost, OSError):
             self.comparisons.end()
 
