@@ -2,10 +2,12 @@
 
 import pytest
 
+from hactl.node import Node
 from hactl.protocol.phases import VolumePhase
 
 from .kernel import SimVolumeService
 from .loop import pause
+from .outages import status_on
 from .test_hangs import machine, revoked, server
 from .test_storage import cut, run, running
 
@@ -37,3 +39,19 @@ def test_a_planned_move_whose_service_thread_hangs_closes_the_gate(monkeypatch, 
         monkeypatch.setattr(SimVolumeService, call, lambda *_: pause(cluster.world.current, 60_000))
         moves_without_a_revocation(cluster, source)
         assert machine(source).phase is VolumePhase.LEAVING
+
+
+def test_the_steps_of_a_start_cause_no_reports_and_the_last_one_still_arrives(monkeypatch):
+    with running() as cluster:
+        source, built, report = server(cluster), set(), Node._report
+
+        def note(node):
+            built.update(each.runtime.machine.phase for each in node.volumes.seen.values())
+            return report(node)
+
+        monkeypatch.setattr(Node, "_report", note)
+        cluster.command("move", volume="v1", node="")
+        run(cluster, 2000)
+        [shown] = status_on(source).volumes
+        assert shown.state == "serving" and shown.server == server(cluster).name != source.name
+        assert len(built & {VolumePhase.MOUNTING, VolumePhase.EXPORTING, VolumePhase.VERIFYING}) <= 1
