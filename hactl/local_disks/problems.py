@@ -41,11 +41,19 @@ def _is_lost(host: str, facts: ClusterFacts) -> bool:
     return host in facts.nodes and not facts.nodes[host].alive
 
 
+def _cause_of_errors(wwid: str, host: str, facts: ClusterFacts) -> Problem | None:
+    """A sick leg comes before what the host of the disk reports, because its step can replace the disk."""
+    volumes = (each for _, report in facts.working() if report for each in report.volumes.items())
+    sick = (LEG_SICK("", volume=name) for name, each in volumes if each.legs and wwid in each.legs.troubles)
+    at_host = DISK_UNUSABLE("", node=host) if host in disk_troubles(wwid, facts) else None
+    return absence_among([host], facts) or next(sick, at_host)
+
+
 def disks(scene: ClusterScene) -> Iterator[Problem]:
     facts = scene.facts
     for wwid, disk in local_disks(facts.orders.directives, facts.orders.numbers).items():
         for node, trouble in () if _is_lost(disk.node, facts) else disk_troubles(wwid, facts).items():
-            text, cause = f"local disk {wwid}: {trouble}", absence_among([disk.node], facts)
+            text, cause = f"local disk {wwid}: {trouble}", _cause_of_errors(wwid, disk.node, facts)
             yield DISK_UNUSABLE(text, node=node, planned=disk.node in scene.excused, cause=cause)
 
 
@@ -54,11 +62,12 @@ def unusable_devices(
 ) -> Iterator[Problem]:
     """`errors` are by device of this node, and `devices` by WWID."""
     shared = local_disks(facts.orders.directives, facts.orders.numbers)
-    hosts = {devices.get(wwid): disk.node for wwid, disk in shared.items()}
+    known = {devices.get(wwid): (wwid, disk.node) for wwid, disk in shared.items()}
     for device, why in sorted(errors.items()):
-        if not _is_lost(host := hosts.get(device, ""), facts):
+        wwid, host = known.get(device, ("", ""))
+        if not _is_lost(host, facts):
             text = f"{device}: {why.removeprefix(f'{device}: ')}"
-            yield DISK_UNUSABLE(text, planned=host in excused, cause=absence_among([host], facts))
+            yield DISK_UNUSABLE(text, planned=host in excused, cause=_cause_of_errors(wwid, host, facts))
 
 
 SINGLE_COPY = ProblemKind(

@@ -2,6 +2,7 @@
 
 Each test causes one event, repairs it, and then compares all the mail that has arrived meanwhile."""
 
+import json
 import time
 from email import message_from_string
 from email.policy import default
@@ -162,6 +163,9 @@ def test_a_disk_fails(lab, inbox):
     lab.hosts["c1"].sh("echo disk >/mnt/v1/note && sync", timeout_s=FIRST_S)
     subject, text = inbox.first()
     assert f"leg {primary.name}:/dev/" in subject and "its data is only on" in text
+    for node in nodes(lab):
+        found = json.loads(node.sh("hactl status --json"))["problem_details"]
+        assert [each["code"] for each in found if not each["cause"]] == ["leg-sick"], found
     inject("mend-disk", primary)
     inbox.resolved()
 

@@ -13,6 +13,7 @@ from hactl.cluster.placement.commands import standing_order
 from hactl.cluster.placement.copies import copies_of, removal_blocker
 from hactl.config.local_disks import DISK_SUBJECT, WWID_PREFIX, SharedDisk, local_disks
 from hactl.errors import RequestRefused
+from hactl.problems.incidents import incidents
 from hactl.protocol.nodes import ShareDisk
 from tests.hactl.api.examples import reported, typed_status
 from tests.hactl.cluster.examples import SERVED, facts, gone, node, ordered, volume
@@ -85,6 +86,20 @@ def test_the_status_names_a_sick_disk_by_its_host_and_device_with_the_next_step(
     first, second, *_ = status(cluster(n1=node(volume("serving", members=members, legs=legs)), n2=n2)).problems
     assert first.startswith("leg n2:/dev/sdb: 20 times slower than leg n1; ") and "replace-lun v1 n2 NEW" in first
     assert second.startswith("no leg can read /export/x (block 2); ") and "zero-unreadable v1" in second
+
+
+@pytest.mark.parametrize(("troubles", "code"), [({B}, "leg-sick"), (set(), "disk-unusable")])
+def test_a_disk_that_all_nodes_complain_about_is_one_incident(troubles, code):
+    members = {A: "complete", B: "stale" if troubles else "complete", W: "witness"}
+    legs = MirrorReport(troubles=dict.fromkeys(troubles, LegTrouble(reason="write errors", action="retrying")))
+    seen = cluster(n1=node(volume("serving", members=members, legs=legs)), n2=node(volume(members=members)))
+    nodes = {
+        name: replace(each, report=replace(each.report, disk_troubles={B: f"{name} cannot read it"}))
+        for name, each in seen.nodes.items()
+    }
+    [incident] = incidents(typed_status(orders=seen.orders, **nodes).problem_details)
+    assert incident.cause.problem.code == code and "n2" in incident.cause.sentence
+    assert len(incident.consequences) >= 2
 
 
 @pytest.mark.parametrize(("other", "step"), [("complete", "retry-leg v1 n2 --overwrite`"), ("stale", "bring the")])
