@@ -60,9 +60,11 @@ def disks(scene: ClusterScene) -> Iterator[Problem]:
 def unusable_devices(
     errors: Mapping[str, str], devices: Mapping[str, str], facts: ClusterFacts, excused: Collection[str]
 ) -> Iterator[Problem]:
-    """`errors` are by device of this node, and `devices` by WWID."""
+    """`errors` are by device of this node, and `devices` by WWID. A host also sees the devices that it shares."""
     shared = local_disks(facts.orders.directives, facts.orders.numbers)
     known = {devices.get(wwid): (wwid, disk.node) for wwid, disk in shared.items()}
+    if (own := facts.nodes.get(facts.me)) and own.report:
+        known |= {device: (wwid, facts.me) for wwid, device in (own.report.disk_devices or {}).items()}
     for device, why in sorted(errors.items()):
         wwid, host = known.get(device, ("", ""))
         if not _is_lost(host, facts):

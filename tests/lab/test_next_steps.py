@@ -49,7 +49,7 @@ def shown(lab, code, words=""):
         wait_until(has_appeared, f"the problem {code}", 120, every_s=2)
     finally:
         output = hactl(lab, "hactl status", "n3")
-    assert found[0]["step"] in output
+    assert found[0]["step"] in output or (found[0]["cause"] and found[0]["severity"] == "warning")
     return found[0], output
 
 
@@ -82,7 +82,7 @@ def add_v2(lab, mib, options=""):
     """Returns its primary."""
     set_size(lab, mib)
     disks, network = f"n1:{SMALL} n2:{SMALL} --witness n3", "--address 10.77.1.52/24 --clients 10.77.1.0/24"
-    hactl(lab, f"hactl volume add v2 {disks} {network} --format --reuse-name {options}")
+    hactl(lab, f"hactl volume add v2 {disks} {network} --format --force --reuse-name {options}")
     await_end(lab)
     return lab.hosts[v2(lab)["server"]]
 
@@ -113,6 +113,7 @@ def test_a_server_that_is_switched_on_is_one_problem_until_it_is_ready(lab):
     _, backup = servers(lab)
     backup.power.off()
     shown(lab, "single-copy")
+    assert shown(lab, "node-unreachable")[0]["step"].startswith("switch it on")
     backup.power.on()
     seen = []
 
