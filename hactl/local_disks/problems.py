@@ -8,7 +8,7 @@ from datetime import timedelta
 from fencing.label import MemberState
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.placement.copies import copies_of, newest_report
-from hactl.cluster.problems import ClusterScene, absence_among
+from hactl.cluster.problems import NODE_NOT_READY, ClusterScene, absence_among
 from hactl.config.local_disks import is_local, local_disks
 from hactl.config.storage_orders import pending_orders
 from hactl.problems import Harm, Problem
@@ -81,7 +81,7 @@ SINGLE_COPY = ProblemKind(
     harm=Harm.SINGLE_COPY,
     needs_nodes=True,
     absorbs=NO_BACKUP_NODE,
-    follows=(BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED),
+    follows=(BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED, NODE_NOT_READY),
     shares_cause=True,
 )
 

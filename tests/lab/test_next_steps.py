@@ -187,7 +187,7 @@ def test_a_full_volume_grows(lab):
 def test_a_volume_grows_to_keep_its_snapshots(lab):
     """The warning about a removal lasts for a day, so the clock of the node that shows it is put forward."""
     primary, n3 = add_v2(lab, 256, "--snapshots"), lab.hosts["n3"]
-    hactl(lab, "hactl volume snapshot schedule v2 none && hactl volume snapshot protect v2 --days 0 --yes")
+    hactl(lab, "hactl volume snapshot schedule v2 none && hactl volume snapshot protect v2 --days 0")
 
     def overwrite(mib):
         hactl(lab, "hactl volume snapshot create v2")

@@ -102,6 +102,13 @@ def test_a_disk_that_all_nodes_complain_about_is_one_incident(troubles, code):
     assert len(incident.consequences) >= 2
 
 
+def test_a_returning_server_that_has_not_checked_the_volume_is_one_incident():
+    members = {A: "complete", B: "stale", W: "witness"}
+    seen = cluster(b="stale", n2=node(volume(members=members, ready=False, why="not checked yet")))
+    [incident] = incidents(typed_status(orders=seen.orders, **seen.nodes).problem_details)
+    assert (incident.cause.problem.code, incident.worst.code) == ("node-not-ready", "single-copy")
+
+
 @pytest.mark.parametrize(("other", "step"), [("complete", "retry-leg v1 n2 --overwrite`"), ("stale", "bring the")])
 def test_the_status_names_the_suspect_leg_and_the_files_with_the_next_step(other, step):
     found = ComparisonReport(differing_bytes=8192, suspect=B, reason="it was away", affected=("/export/x (block 2)",))
