@@ -78,9 +78,9 @@ def set_size(lab, mib, *, nodes=SERVERS, offset_mib=0):
         lab.hosts[name].sh(f"if [ -e {SMALL} ]; then {enlarge}; else dmsetup create small {table}; fi")
 
 
-def add_v2(lab, mib, options=""):
+def add_v2(lab, mib, options="", offset_mib=0):
     """Returns its primary."""
-    set_size(lab, mib)
+    set_size(lab, mib, offset_mib=offset_mib)
     disks, network = f"n1:{SMALL} n2:{SMALL} --witness n3", "--address 10.77.1.52/24 --clients 10.77.1.0/24"
     hactl(lab, f"hactl volume add v2 {disks} {network} --format --force --reuse-name {options}")
     await_end(lab)
@@ -210,7 +210,7 @@ def test_a_volume_grows_to_keep_its_snapshots(lab):
 
 @ends("mirror-degraded", "volume replace-lun", "volume-down", "volume remove")
 def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
-    add_v2(lab, 64)
+    add_v2(lab, 64, offset_mib=1280)  # At the start of /dev/ubdc, the leg would be found there by its label.
     power_cycle(lab.hosts["n2"])
     problem, _ = shown(lab, "mirror-degraded", "is missing")
     set_size(lab, 64, nodes=["n2"], offset_mib=1536)
