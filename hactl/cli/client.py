@@ -11,7 +11,6 @@ from typing import Any, NoReturn, Protocol, TypeVar, cast
 
 import click
 
-from fs.shared.text import printable
 from hactl.errors import CommandFailed
 from hactl.errors import Exit as Exit
 
@@ -69,7 +68,7 @@ class CommandGroup(click.Group):
 
 def harmless(text: str, *, keep: str = "\n") -> str:
     """Escapes what a terminal would act on. Names of disks, the output of other hosts and the like may contain that."""
-    return printable(text, keep=keep)
+    return "".join(each if each.isprintable() or each in keep else ascii(each)[1:-1] for each in text)
 
 
 def fail(text: str, code: Exit) -> NoReturn:

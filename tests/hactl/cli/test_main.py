@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from hactl.cli.main import main
 from hactl.protocol import client
@@ -59,8 +58,10 @@ def test_the_package_prints_the_same_help_without_starting_python(tmp_path) -> N
     def printed(*words):
         return subprocess.run(["sh", "-c", script, "hactl", *words], capture_output=True, text=True, check=True).stdout
 
+    # A new process is needed, because click remembers a command without -h once a test has used it without its group.
+    fresh = [sys.executable, "-c", "from hactl.cli.main import main; main(prog_name='hactl', terminal_width=78)"]
     for words in (["--help"], ["volume", "add", "-h"], ["volume", "snapshot", "list", "--help"]):
-        assert printed(*words) == CliRunner().invoke(main, words, prog_name="hactl", terminal_width=78).output
+        assert printed(*words) == subprocess.check_output([*fresh, *words], cwd=top, text=True)
     for words in (["status"], ["volume", "show", "v1", "--help"], ["lock", "a_b", "ls", "-h"], ["../hactl", "-h"]):
         assert printed(*words) == f"-P -m hactl.cli.main {' '.join(words)}\n"
 
