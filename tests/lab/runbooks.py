@@ -21,6 +21,8 @@ class Outcome:
 
 
 REFUSALS: dict[str, Outcome] = {
+    "hactl volume backup restic v1 rebuild-index": Outcome(1, "has no restic destination"),
+    "hactl volume backup run v1 restic": Outcome(1, "has no restic destination"),
     "hactl volume compare v1": Outcome(1, "has no legs to compare"),
     "hactl volume snapshot list v1": Outcome(1, "snapshots need LVM"),
     "hactl witness show": Outcome(2, "no quorum witness is configured"),

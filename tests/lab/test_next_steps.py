@@ -219,5 +219,6 @@ def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
     for name in SERVERS:
         lab.hosts[name].power.off()
     lab.up(print)
-    follow(lab, shown(lab, "volume-down", "volume remove")[0])
+    wait_until(lambda: {each.get("volume") for each in problems(lab)} - {None} == {"v2"}, "the disks of v1", 120, 2)
+    follow(lab, shown(lab, "volume-down", "volume remove v2")[0])
     await_end(lab)
