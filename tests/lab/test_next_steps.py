@@ -216,7 +216,9 @@ def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
     set_size(lab, 64, nodes=["n2"], offset_mib=1536)
     follow(lab, problem, DEVICE=SMALL)
     await_end(lab)
-    for name in SERVERS:
+    [witness] = (disk["wwid"] for disk in v2(lab)["disks"] if disk["state"] == "witness")
+    assert lab.hosts["n3"].sh('find /var/lib/hactl -name "$1*" -size +1M -delete -print && sync', witness)
+    for name in (*SERVERS, "n3"):
         lab.hosts[name].power.off()
     lab.up(print)
     wait_until(lambda: {each.get("volume") for each in problems(lab)} - {None} == {"v2"}, "the disks of v1", 120, 2)
