@@ -223,4 +223,4 @@ def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
     lab.up(print)
     wait_until(lambda: {each.get("volume") for each in problems(lab)} - {None} == {"v2"}, "the disks of v1", 120, 2)
     follow(lab, shown(lab, "volume-down", "volume remove v2")[0])
-    await_end(lab)
+    wait_until(lambda: not any(each.get("volume", "?") for each in problems(lab)), "its end", 120, every_s=2)
