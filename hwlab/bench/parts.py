@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
 
-from hwlab.bench import headline, page, slowdown, snapshots, takeover, throughput
+from hwlab.bench import headline, page, slowdown, snapshots, throughput
 from hwlab.bench.local import drbd, fsync, outages
 from hwlab.bench.measurement import BenchRecord, Measurement
-from hwlab.bench.pauses import cases, copies, many_exports, many_volumes, peer
+from hwlab.bench.pauses import cases, many_volumes
 from hwlab.bench.site import cycles, results
 from hwlab.errors import LabError
 from hwlab.paths import LogFunction
@@ -29,22 +29,13 @@ PARTS = {
     "slowdown": BenchPart(measure=slowdown.measure, table=slowdown.table),
     "drbd": BenchPart(measure=drbd.measure, table=drbd.writes_table),
     "site": BenchPart(measure=cycles.measure, table=results.table),
-    "pauses": BenchPart(measure=cases.measure_pauses, table=cases.table),
-    "volumes": BenchPart(measure=many_volumes.measure_shared, table=many_volumes.table),
-    "many-local": BenchPart(measure=many_volumes.measure_local, table=many_volumes.table),
-    "sixty-four": BenchPart(measure=many_volumes.measure_most, table=many_volumes.table),
-    "clients": BenchPart(measure=cases.measure_clients, table=cases.table),
-    "peer": BenchPart(measure=peer.measure, table=peer.table),
+    "volumes": BenchPart(measure=many_volumes.measure_failovers, table=many_volumes.failover_table),
+    "many-local": BenchPart(measure=many_volumes.measure_idle, table=many_volumes.idle_table),
+    "clients": BenchPart(measure=cases.measure_clients, table=cases.clients_table),
     "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
     "local": BenchPart(measure=outages.measure, table=outages.table),
     "fsync": BenchPart(measure=fsync.measure, table=fsync.table),
-    "copy": BenchPart(measure=copies.measure, table=copies.table),
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
-    "views": BenchPart(measure=many_exports.measure, table=many_exports.table),
-    "witness": BenchPart(measure=takeover.measure_witness, table=takeover.witness_table),
-    "hang": BenchPart(measure=takeover.measure_hang, table=takeover.hang_table),
-    "service-faults": BenchPart(measure=takeover.measure_service_faults, table=takeover.service_faults_table),
-    "release": BenchPart(measure=takeover.measure_release, table=takeover.release_table),
 }
 
 

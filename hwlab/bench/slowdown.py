@@ -21,7 +21,8 @@ def measure(measurement: Measurement) -> None:
 
 def table(record: BenchRecord) -> list[str]:
     _, previous = builds_in(record)
-    lines = [f"| Client pause | This build, ms | {previous.title}, ms | Ratio | Valid runs |", "|---" * 5 + "|"]
+    head = f"| Client pause | This build, ms | {previous.title}, ms | Ratio to {record.previous} | Valid runs |"
+    lines = [head, "|---" * 5 + "|"]
     for storage, rows in STORAGE.items():
         for event, row in zip(("Failover", "Planned move"), rows, strict=True):
             ours, released = record.of(row), record.of(row + previous.suffix)

@@ -17,7 +17,7 @@ PAIRS_PER_RUN = 2
 FAILOVER, MOVE = "without the layer: failover", "without the layer: planned move"
 THIN_FAILOVER, THIN_MOVE = f"with {COUNT} snapshots: failover", f"with {COUNT} snapshots: planned move"
 TAKING = "taking a snapshot"
-BASELINES = {THIN_FAILOVER: FAILOVER, THIN_MOVE: MOVE, TAKING: MOVE}
+BASELINES = {THIN_FAILOVER: FAILOVER, THIN_MOVE: MOVE}
 VOLUMES = {"ext4": ("v1", "thin"), "XFS": ("xfs", "thinxfs")}
 LOADS = {load: throughput.LOADS[load] for load in ("write", "append")}
 LOADS |= {"overwrite": "Synchronous random 4 KiB overwrites per second"}
@@ -94,7 +94,7 @@ def _measure_writes(measurement: Measurement, cluster: BenchCluster, fstype: str
 
 def table(record: BenchRecord) -> list[str]:
     lines = cases.table(record, (FAILOVER, THIN_FAILOVER, MOVE, THIN_MOVE, TAKING), BASELINES)
-    lines += ["", "| Load | File system | After a snapshot | Without the layer | Ratio |", "|---|---|---|---|---|"]
+    lines += ["", "| Load | File system | After a snapshot | Without the layer | Ratio to that |", "|---" * 5 + "|"]
     for fstype, (plain, thin) in VOLUMES.items():
         for load, ours in record.values.get(thin, {}).items():
             others = record.of(plain, load)

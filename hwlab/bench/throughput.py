@@ -221,7 +221,7 @@ def paired_ratio(ours: Sequence[float], plain: Sequence[float]) -> str:
 
 
 def table(record: BenchRecord) -> list[str]:
-    lines = ["| Load | File system | hactl | Plain server | Ratio |", "|---|---|---|---|---|"]
+    lines = ["| Load | File system | hactl | Plain server | Ratio to that server |", "|---|---|---|---|---|"]
     for name in VOLUMES:
         for load, ours in record.values.get(f"{name}: {HACTL}", {}).items():
             references = {load: PLAIN}

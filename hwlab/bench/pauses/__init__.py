@@ -1,1 +1,1 @@
-"""The parts of the benchmark that measure one client load under hard conditions, and beside Pacemaker."""
+"""The parts of the benchmark that measure one client load with many volumes or clients, and beside Pacemaker."""

@@ -97,10 +97,10 @@ class BenchCluster:
         return volume["state"] == "serving" and complete and is_quiet and not volume["problems"]
 
     @contextmanager
-    def loaded(self, names: Sequence[str], holders: Sequence[str] = ()) -> Iterator[Feed]:
+    def loaded(self, names: Sequence[str]) -> Iterator[Feed]:
         with (
             events.mounted(self.client, [self.addresses[name] for name in names]) as points,
-            events.load(self.client, points, holders) as feed,
+            events.load(self.client, points) as feed,
         ):
             yield feed
 

@@ -67,8 +67,8 @@ def mounted(client: Host, addresses: Sequence[str]) -> Iterator[list[str]]:
 
 
 @contextmanager
-def load(client: Host, directories: Sequence[str], holders: Sequence[str] = ()) -> Iterator[Feed]:
-    with closing(start_script(client, "load.py", "started", directories=directories, holders=holders)) as feed:
+def load(client: Host, directories: Sequence[str]) -> Iterator[Feed]:
+    with closing(start_script(client, "load.py", "started", directories=directories)) as feed:
         yield feed
 
 

@@ -1,7 +1,7 @@
 """The client load of these parts of the benchmark. It runs on the client host. Standard library only.
 
 One application for each mount holds a lock and repeats a round: it opens a file, writes a record, calls fsync and
-closes the file. Idle holders take a lock, and send nothing more. The program ends when its input ends.
+closes the file. The program ends when its input ends.
 """
 
 import fcntl
@@ -46,8 +46,8 @@ class RoundWriter:
         self.lock, self._think_s = HeldLock(directory), think_s
         self._path = f"{self.lock.path}.records"
         self.acknowledged = 0
-        self.rounds: list[tuple[float, float]] = []
-        """The Unix time at which each round since the last mark has ended, and its duration."""
+        self.rounds_s: list[float] = []
+        """The duration of each round that has ended since the last mark."""
         self._errors: list[str] = []
         threading.Thread(target=self._work, daemon=True).start()
 
@@ -61,7 +61,7 @@ class RoundWriter:
             except OSError as error:
                 self._errors.append(f"{self._path}: {error.strerror}")
             before_s, ended_s = ended_s, time.monotonic()
-            self.rounds.append((time.time(), ended_s - before_s))
+            self.rounds_s.append(ended_s - before_s)
             self.acknowledged += 1
             time.sleep(self._think_s)
 
@@ -73,14 +73,6 @@ class RoundWriter:
         return [*self._errors[:3], *self.lock.problems(), *([] if intact else [f"records of {self._path} are lost"])]
 
 
-def longest_pauses_ms(writers: "list[RoundWriter]", from_s: float = 0, until_s: float = float("inf")) -> "list[int]":
-    """Each round counts that overlaps these Unix times."""
-    return [
-        round(1000 * max(took_s for end_s, took_s in writer.rounds if from_s <= end_s <= until_s + took_s))
-        for writer in writers
-    ]
-
-
 def await_rounds(writers: "list[RoundWriter]") -> None:
     """Returns when each one has completed a round that began after this call."""
     for writer, before in [(writer, writer.acknowledged) for writer in writers]:
@@ -88,28 +80,23 @@ def await_rounds(writers: "list[RoundWriter]") -> None:
             time.sleep(0.1)
 
 
-def main(directories: "list[str]", holders: "list[str]") -> None:
-    """`mark` forgets the pauses so far. `check` reports the longest pause of each application since then, and `between`
-    the longest one between two Unix times."""
+def main(directories: "list[str]") -> None:
+    """`mark` forgets the pauses so far. `check` reports the longest pause of each application since then."""
     writers = [RoundWriter(directory, THINK_S + ROUND_S * (len(directories) - 1)) for directory in directories]
-    locks = list(map(HeldLock, holders))
     await_rounds(writers)
     report("started")
     for line in sys.stdin:
         if line.strip() == "mark":
             for writer in writers:
-                writer.rounds.clear()
+                writer.rounds_s.clear()
             report("marked")
-            continue
-        if line.startswith("between"):
-            report("between", pauses_ms=longest_pauses_ms(writers, *map(float, line.split()[1:])))
             continue
         await_rounds(writers)
         time.sleep(WATCH_S)
         await_rounds(writers)
-        pauses_ms = longest_pauses_ms(writers)
+        pauses_ms = [round(1000 * max(writer.rounds_s)) for writer in writers]
         problems = [text for writer in writers for text in writer.problems()]
-        report("checked", pauses_ms=pauses_ms, problems=problems + [text for lock in locks for text in lock.problems()])
+        report("checked", pauses_ms=pauses_ms, problems=problems)
     os._exit(0)
 
 

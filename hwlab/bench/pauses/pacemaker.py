@@ -2,7 +2,6 @@
 
 import tempfile
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -31,22 +30,10 @@ mkdir -p /etc/nfs.conf.d {DIRECTORY}
 printf '[general]\\npipefs-directory=/var/lib/nfs/rpc_pipefs\\n[nfsd]\\nlease-time=10\\n' >/etc/nfs.conf.d/peer.conf
 sync
 """
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PeerSettings:
-    totem: Mapping[str, int]
-    nfsserver: Mapping[str, str]
-    statd: str
-    """The command of systemctl for rpc.statd. With `nfsv4_only`, the agent would not stop it, and fail to unmount."""
-
-
-DEFAULTS = PeerSettings(totem={}, nfsserver={}, statd="unmask")
-FASTEST = PeerSettings(
-    totem={"token": 1000, "token_coefficient": 0},
-    nfsserver={"nfsv4_only": "true", "nfs_no_notify": "true"},
-    statd="mask",
-)
+_TOTEM = "token: 1000\ntoken_coefficient: 0\n"
+"""These are the fastest settings."""
+_EXPORT = {"clientspec": NETWORK, "directory": f"{DIRECTORY}/export", "fsid": "0", "options": "rw,no_root_squash"}
+_NFSSERVER = {"nfs_server_scope": "peer", "nfsv4_only": "true", "nfs_no_notify": "true"}
 
 
 class Pacemaker:
@@ -58,13 +45,14 @@ class Pacemaker:
         make = 'mkfs.ext4 -qF "$1" && mount "$1" /mnt && mkdir /mnt/export && umount /mnt'
         self._nodes[0].sh(make, self._device, timeout_s=ANSWER_S)
 
-    def start(self, settings: PeerSettings) -> None:
-        """Restarts all nodes with a new configuration."""
-        files = {"/etc/corosync/corosync.conf": self._corosync_conf(settings).encode()}
+    def start(self) -> None:
+        """Restarts all nodes, and configures the cluster."""
+        files = {"/etc/corosync/corosync.conf": self._corosync_conf().encode()}
 
         def configure(node: Host) -> None:
             node.command.put(files)
-            node.sh(f"systemctl --quiet --no-reload {settings.statd} rpc-statd rpc-statd-notify")
+            # With `nfsv4_only`, the agent would not stop rpc.statd, and would then fail to unmount.
+            node.sh("systemctl --quiet --no-reload mask rpc-statd rpc-statd-notify")
             node.sh("rm -f /var/lib/pacemaker/cib/*; systemctl --quiet enable corosync pacemaker; sync")
             node.power.off()
 
@@ -74,7 +62,7 @@ class Pacemaker:
         first = self._nodes[0]
         replace = 'until cibadmin --replace --scope configuration --xml-text "$1"; do sleep 1; done'
         setup.wait_until(lambda: bool(self._state().findall(_ONLINE)), "Pacemaker to start", ANSWER_S, every_s=2)
-        first.sh(replace, self._configuration(settings), timeout_s=ANSWER_S)
+        first.sh(replace, self._configuration(), timeout_s=ANSWER_S)
 
     def settled(self) -> Host:
         """Starts the nodes that are off. Returns the active node once all are online and nothing is left to do."""
@@ -86,7 +74,7 @@ class Pacemaker:
             online = state.findall(_ONLINE)
             running = state.findall("resources/group/resource[@role='Started'][@failed='false']/node")
             active[:] = [node.attrib["name"] for node in running]
-            return len(online) == len(self._nodes) and len(active) == len(self._agents(DEFAULTS))
+            return len(online) == len(self._nodes) and len(active) == len(self._agents())
 
         setup.wait_until(well, "Pacemaker to serve with all nodes online", ANSWER_S, every_s=3)
         self._nodes[0].sh(f"crm_resource --wait --timeout {ANSWER_S:.0f}s", timeout_s=ANSWER_S + 10)
@@ -118,26 +106,24 @@ class Pacemaker:
         text = self._running()[0].sh("crm_mon --output-as xml", check=False, timeout_s=ANSWER_S)
         return ElementTree.fromstring(text or "<none/>")
 
-    def _corosync_conf(self, settings: PeerSettings) -> str:
-        totem = "".join(f"{name}: {value}\n" for name, value in settings.totem.items())
+    def _corosync_conf(self) -> str:
         nodes = "".join(
             f"node {{\nname: {node.name}\nnodeid: {number}\nring0_addr: {node.addresses[LAN]}\n}}\n"
             for number, node in enumerate(self._nodes, start=1)
         )
         quorum = "quorum {\nprovider: corosync_votequorum\n}\nlogging {\nto_syslog: yes\n}\n"
-        return f"totem {{\nversion: 2\ncluster_name: peer\n{totem}}}\n{quorum}nodelist {{\n{nodes}}}\n"
+        return f"totem {{\nversion: 2\ncluster_name: peer\n{_TOTEM}}}\n{quorum}nodelist {{\n{nodes}}}\n"
 
-    def _agents(self, settings: PeerSettings) -> dict[str, Mapping[str, str]]:
+    def _agents(self) -> dict[str, Mapping[str, str]]:
         """The group's resources, in the order in which they start."""
-        export = {"directory": f"{DIRECTORY}/export", "fsid": "0", "options": "rw,no_root_squash"}
         return {
             "Filesystem": {"device": self._device, "directory": DIRECTORY, "fstype": "ext4"},
-            "nfsserver": {"nfs_shared_infodir": f"{DIRECTORY}/state", "nfs_server_scope": "peer", **settings.nfsserver},
-            "exportfs": {"clientspec": NETWORK, **export},
+            "nfsserver": {"nfs_shared_infodir": f"{DIRECTORY}/state", **_NFSSERVER},
+            "exportfs": _EXPORT,
             "IPaddr2": {"ip": ADDRESS, "cidr_netmask": "24"},
         }
 
-    def _configuration(self, settings: PeerSettings) -> str:
+    def _configuration(self) -> str:
         hosts = " ".join(node.name for node in self._nodes)
         fence = {"devices": self._device, "pcmk_host_list": hosts, "pcmk_reboot_action": "off"}
         fencing = _pairs("instance", "fence", fence) + _pairs("meta", "fence", {"provides": "unfencing"})
@@ -147,7 +133,7 @@ class Pacemaker:
             f'<op id="{agent}-monitor" name="monitor" interval="30s" timeout="60s"/>'
             f'<op id="{agent}-start" name="start" interval="0" timeout="120s"/>'
             f'<op id="{agent}-stop" name="stop" interval="0" timeout="120s"/></operations></primitive>'
-            for agent, values in self._agents(settings).items()
+            for agent, values in self._agents().items()
         )
         return (
             "<configuration><crm_config/><nodes/><resources>"

@@ -6,15 +6,15 @@ because a booting guest takes the CPU from the others. The files of both runs ar
 
 import json
 import random
+import sys
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, redirect_stdout, suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from hwlab.bench import takeover
 from hwlab.bench.measurement import Measurement
 from hwlab.bench.site import results
 from hwlab.bench.site.results import SiteEvent, SiteRun
@@ -26,7 +26,9 @@ from hwlab.cluster.stage import LabStage
 from hwlab.errors import LabError
 from hwlab.machines.protocols import Host, Lab, PowerState
 from hwlab.machines.topology import HostRole
+from hwlab.runner.drillfile import load_drill
 from hwlab.runner.feed import Feed, run_script
+from hwlab.runner.series import DrillExit, run_drill
 
 WORKLOAD = Path(__file__).with_name("workload.py")
 IDLE_CLIENTS, WITH_OPEN_FILES = 20, 10
@@ -57,8 +59,13 @@ def measure(measurement: Measurement) -> None:
 
 
 def _measure_drill(measurement: Measurement) -> None:
-    with measurement.new_lab("default") as lab:
-        takeover.play(measurement, results.DRILL_ROW, takeover.KILL, LabStage(lab), runs=measurement.runs)
+    """Each run's timeline goes to stderr, and its report below `out_dir`."""
+    drill, out_dir = load_drill("kill-primary"), measurement.out_dir / "drill"
+    with measurement.new_lab("default") as lab, redirect_stdout(sys.stderr):
+        if run_drill(drill, runs=measurement.runs, stage=LabStage(lab), out_dir=out_dir) is DrillExit.PRECONDITION:
+            raise LabError("the drill could not begin")
+    for run in json.loads((out_dir / "latest/report.json").read_text())["runs"]:
+        measurement.add_run(results.DRILL_ROW, run["stall_ms"] if run["verdict"] == "valid" else None)
 
 
 def _measure_site(measurement: Measurement, file_system: str) -> None:

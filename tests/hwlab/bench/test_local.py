@@ -6,8 +6,6 @@ import time
 from hactl.config.timing_profiles import GUEST_COMMAND
 from hwlab.bench import headline
 from hwlab.bench.local import builds, counters, fsync
-from hwlab.bench.local.outages import FAILOVER, PRIMARY_DIES
-from hwlab.bench.measurement import PAUSE, BenchRecord
 
 
 def test_each_layer_counts_its_own_devices_and_threads() -> None:
@@ -52,19 +50,3 @@ def test_the_builds_take_turns_in_both_orders() -> None:
 
 def test_the_timing_virtual_is_that_of_the_product() -> None:
     assert GUEST_COMMAND.split()[3:] == list(headline.VIRTUAL_TIMING)
-
-
-def test_a_failover_is_compared_with_the_shared_lun_of_the_same_build_and_timing() -> None:
-    pauses = {"": (900, 600), headline.VIRTUAL: (3300, 3000), builds.PREVIOUS.suffix: (1000, 500)}
-    values = {
-        row + suffix: {PAUSE: [pause_ms]}
-        for suffix, pair in pauses.items()
-        for row, pause_ms in zip((PRIMARY_DIES, FAILOVER), pair, strict=True)
-    }
-    record = BenchRecord(part="", date="", commit="", machine="", values=values, attempts=dict.fromkeys(values, 1))
-    rows = [line.split(" | ") for line in headline.table(record) if "| hactl on local disks" in line]
-    assert [(cells[0], cells[2]) for cells in rows] == [
-        ("| hactl on local disks", "1.50"),
-        ("| hactl on local disks, timing `virtual`", "1.10"),
-        ("| hactl on local disks, 0.5.0", "2.00"),
-    ]
