@@ -9,34 +9,29 @@ All of it runs on the event loop and never blocks: what may block has threads of
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from fencing import label
-from hactl import __version__
 from hactl.background import Background, JobOwner
 from hactl.cluster import levels, messages
 from hactl.cluster.config_changes.agreement import Changes
-from hactl.cluster.config_changes.progress import own_link_test
 from hactl.cluster.freshness import STALE_VIEW_MS, Freshness
 from hactl.cluster.history.replica import HistoryReplica
 from hactl.cluster.history.store import History
 from hactl.cluster.leader import Leader
 from hactl.cluster.members import ClusterFacts, MemberReports
-from hactl.cluster.messages import Assign, HistoryQuery, HistoryState, Message, Report, Rescan, TakeoverFinished
+from hactl.cluster.messages import Assign, HistoryQuery, Message, Report, Rescan, TakeoverFinished
 from hactl.cluster.node_fencing import Fencer
 from hactl.cluster.placement.copies import copies_of
-from hactl.cluster.placement.succession import FREE_RELIEFS, Responsiveness
+from hactl.cluster.placement.succession import Responsiveness
 from hactl.cluster.releases import Releases
-from hactl.cluster.updates import Updates, can_wait
+from hactl.cluster.updates import Updates
 from hactl.config.directive_store import Directives
 from hactl.config.directives import Directive, placement_of, shutdown_of, standby_of
 from hactl.config.orders import Orders, StandbyOrder, orders_in_force, removal, removed_volumes
 from hactl.config.settings import Config
-from hactl.config.storage_orders import ordered_luns
 from hactl.errors import HaError, RequestRefused
 from hactl.feature import Feature
 from hactl.volume.health.expected import ExpectedVolumes, outdated
@@ -49,13 +44,11 @@ from hactl.volume.state_machine.events import LeaseChanged, VolumeStep
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.timeline import HostClock
 from nodewatch._host import clock_ms
-from nodewatch.ipc._client import NodeWatchClient, NodeWatchUnreachable
+from nodewatch.ipc._client import NodeWatchClient
 from nodewatch.ipc.view import View
 
 _log = logging.getLogger(__name__)
 
-HOLD_S = 0.3
-"""How long a report waits that only shows the next step of a volume: clients wait for the processor that it takes."""
 SHUTDOWN_MS = 1200_000
 """For how long an orderly shutdown explains that a host is away or is catching up."""
 
@@ -87,25 +80,22 @@ class Node:
     directives: Directives
     jobs: JobOwner
     """They begin when the volumes are adopted."""
-    before_step: Callable[[], None]
+    changed: Callable[[], None]
+    renew_report: Callable[[bool], None]
+    report_now: Callable[[], None]
+    """`reporter.py` explains these three."""
     features: list[Feature] = field(default_factory=list)
     dirty: asyncio.Event = field(default_factory=asyncio.Event)
     """Something changed, here or on another node: `react` is due."""
     responsiveness: Responsiveness = field(default_factory=Responsiveness)
     has_own_problems: bool = False
-    _assign: Assign | None = None
-    _reported: Report | None = None
-    _reuses_reports: bool = False
-    """The volumes at rest are described again only after `changed`, and once a second."""
-    _held: asyncio.TimerHandle | None = None
-    _history: HistoryState = field(default_factory=HistoryState)
-    """As it was reported a second ago: an entry more must not cause a report."""
+    assign: Assign | None = None
     _restoring: frozenset[str] = frozenset()
     _restores: int = 0
     _resumed: tuple[int, int] = (0, 0)
     """A term that an earlier hactld of this node led, and where the numbers of assignments begin for this one."""
     _lease: bool = False
-    _stopping: frozenset[str] = frozenset()
+    stopping: frozenset[str] = frozenset()
     """The nodes whose last report announced a shutdown. Their disks outlast their hactld by a moment."""
     _withheld: frozenset[str] = frozenset()
     """The volumes that this node does not hold because of a shutdown, even if they are assigned to it."""
@@ -190,10 +180,10 @@ class Node:
 
     def _take_assign(self, sender: str, assign: Assign) -> None:
         """An assignment of an older term is ignored: the new leader relies on that."""
-        known = self._assign
+        known = self.assign
         if assign.term < self.view.term or (known and (assign.term, assign.base) < (known.term, known.base)):
             return
-        self._assign = assign
+        self.assign = assign
         self.expected.follow(assign.volumes)
         if assign != known:
             self.dirty.set()  # a leader that was restarted waits for a report with its `base`
@@ -212,51 +202,35 @@ class Node:
             runtime.assigned(assigned, mine, quick_source=bool(source and source.quick))
 
     def note_stopping(self, name: str, stopping: bool) -> None:
-        self._stopping = self._stopping | {name} if stopping else self._stopping - {name}
+        self.stopping = self.stopping | {name} if stopping else self.stopping - {name}
         self.dirty.set()
 
     def _follow_shutdowns(self) -> None:
         """Releases a volume while the host that it cannot do without still runs. A node may always stop serving, so
         this needs neither the leader nor a quorum. The assignment stays, and so the volume returns without an order."""
         before, names = self._withheld, frozenset(self.volumes.seen)
-        if self.config.me in self._stopping:
+        if self.config.me in self.stopping:
             self._withheld = names
-        elif any(name in self._stopping and node.state == "alive" for name, node in self.view.nodes.items()):
+        elif any(name in self.stopping and node.state == "alive" for name, node in self.view.nodes.items()):
             facts = self.facts()
-            self._withheld = frozenset(name for name in names if self._stopping & set(copies_of(name, facts).needed))
+            self._withheld = frozenset(name for name in names if self.stopping & set(copies_of(name, facts).needed))
         else:
             self._withheld = frozenset()
         for name in sorted(names & (before | self._withheld)):
             runtime = self.volumes.seen[name].runtime
             if name in self._withheld:
                 runtime.release()
-            elif self._assign is not None and self._assign.term >= self.view.term:
-                self._follow(self._assign, name, runtime)
+            elif self.assign is not None and self.assign.term >= self.view.term:
+                self._follow(self.assign, name, runtime)
 
     def on_volume_found(self, name: str, runtime: VolumeRuntime) -> None:
         """A volume is new on this node, or has a new name."""
         runtime.feed(LeaseChanged(held=self._lease))
-        if self._assign is not None and self._assign.term >= self.view.term:
-            self._follow(self._assign, name, runtime)
+        if self.assign is not None and self.assign.term >= self.view.term:
+            self._follow(self.assign, name, runtime)
         self.changed()
 
     # -- what goes out ------------------------------------------------------------------------------------------
-
-    def changed(self) -> None:
-        self._reuses_reports = False
-        self.stepped()
-
-    def stepped(self, can_wait: bool = False) -> None:
-        """With `can_wait`, the report is not even built before `HOLD_S` has passed."""
-        if can_wait:
-            self._hold()
-        else:
-            self.dirty.set()
-        self.before_step()
-
-    @property
-    def has_reported(self) -> bool:
-        return self._reported is not None
 
     @property
     def hang_ms(self) -> int:
@@ -266,52 +240,14 @@ class Node:
         distrusted = volume in self.config.cluster.fencing.distrust
         return levels.reservations_hold(self.volumes.seen[volume].label.risk) and not distrusted
 
-    def _is_slow(self) -> bool:
-        was_relieved = self.view.reliefs > FREE_RELIEFS
-        return was_relieved or self.responsiveness.is_slow(self.clock.now_ms(), self.hang_ms)
-
     def react(self, repeat: bool = False) -> None:
         """Report what changed here; if this node leads, also decide."""
         for feature in self.features:
             feature.before_report()
         self._follow_shutdowns()
-        self._reuses_reports &= not repeat
-        self._renew_report()
+        self.renew_report(repeat)
         if self.leads:
             self._lead(repeat)
-
-    def report_now(self) -> None:
-        """A node that gets a reply after this call also has the present report, unless it has missed an update."""
-        if self._reported is not None:  # The first report must wait until all volumes are adopted.
-            self._reuses_reports = False
-            self._renew_report()
-            self._publish()
-
-    def _renew_report(self) -> None:
-        report, self._reuses_reports = self._report(), True
-        if report != self._reported:
-            before, self._reported = self._reported, report
-            self.members.add(self.config.me, 0, report)
-            if before is None or not can_wait(before, report):
-                self._publish()
-            else:
-                self._hold()
-
-    def _hold(self) -> None:
-        self._held = self._held or asyncio.get_running_loop().call_later(HOLD_S, self._publish_held)
-
-    def _publish(self) -> None:
-        if self._held is not None:
-            self._held.cancel()
-            self._held = None
-        if self._reported is not None:
-            self.updates.publish(self._reported)
-
-    def _publish_held(self) -> None:
-        with contextlib.suppress(NodeWatchUnreachable):  # hactld is about to end
-            self.report_now()
-        self._held = None
-        self.dirty.set()
 
     def _lead(self, repeat: bool) -> None:
         """After a delay, hactld reads the views that have waited. Acting on those could revoke a healthy primary."""
@@ -325,7 +261,6 @@ class Node:
 
     def repeat(self) -> None:
         """Once a second: for what only time changes, and for messages that were lost."""
-        self._history = self.history.state()
         self.directives.count_time(self.clock.now_ms())
         self.updates.repeat()
         self.react(repeat=True)
@@ -340,42 +275,6 @@ class Node:
         if self.expected.unseen(self.volumes.seen):
             for gone in outdated(self.expected.uuids, self.facts()):
                 self.expected.forget(gone)
-
-    def _report(self) -> Report:
-        term, assign = self.view.term, self._assign
-        unfit = self.state_check.trouble or self.helper_check.trouble
-        unseen = self.expected.unseen(self.volumes.seen)
-        report = Report(
-            boot=self.boot,
-            host_boot=self.host_boot,
-            term=term,
-            base=assign.base if assign is not None and assign.term == term else 0,
-            # Without state, its node watch gives it no lease.
-            standby=self.standby or self.config.me in self.orders().drained or self.view.waits_for is not None,
-            without_state=self.view.waits_for is not None,
-            unfit=unfit,
-            state_unchecked=not self.state_check.has_result,
-            state_full=self.state_check.full,
-            volumes=self.volumes.reports(unfit, reuse=self._reuses_reports),
-            version=__version__,
-            label_format=label.FORMAT,
-            history=self._history,
-            unseen=unseen,
-            scanning=self.volumes.is_scanning(misses_volumes=bool(unseen)),
-            directives=self.directives.known,
-            directives_stored=self.directives.are_stored,
-            stopping=self.config.me in self._stopping,
-            ordered_luns=tuple(filter(self._can_use, ordered_luns(self.directives.known))),
-            link_test=own_link_test(self.view, self.config.cluster),
-            slow=self._is_slow(),
-            has_own_problems=self.has_own_problems,
-        )
-        for feature in self.features:
-            report = feature.add_to_report(report)
-        return report
-
-    def _can_use(self, wwid: str) -> bool:
-        return wwid in self.volumes.node.devices and not self.volumes.node.has_outdated_session(wwid)
 
     def restore(self, name: str) -> None:
         self._restoring |= {name}
@@ -421,12 +320,12 @@ class Node:
     @property
     def fenced(self) -> dict[str, dict[str, str]]:
         """Of each revoked node, the state of each level of fencing, by the leader."""
-        return dict(self._assign.fenced) if self._assign is not None and self.view.leader else {}
+        return dict(self.assign.fenced) if self.assign is not None and self.view.leader else {}
 
     @property
     def assignments(self) -> Mapping[str, messages.Assignment]:
         """The table of the present leader; empty without one."""
-        assign = self._assign
+        assign = self.assign
         return assign.volumes if assign is not None and self.view.leader and assign.term == self.view.term else {}
 
     def other_releases(self) -> dict[str, str]:
@@ -473,7 +372,7 @@ class Node:
     def end_shutdown(self) -> None:
         """This host has recovered, so an earlier shutdown explains no further problem."""
         order = self.directives[subject := shutdown_of(self.config.number)]
-        if order.in_force(self.clock.unix_ms()) and self.config.me not in self._stopping:
+        if order.in_force(self.clock.unix_ms()) and self.config.me not in self.stopping:
             self.directives.issue(subject, Directive(), self.view.term)
 
     def rescan(self, removed: str, name: str = "") -> None:

@@ -14,35 +14,12 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from hactl.cluster.messages import Assign, Message, Report, Update, UpdateWanted
-from hactl.protocol.phases import VolumePhase
 from nodewatch.ipc.view import NodeView
 
 AGAIN = (0, 1, 3, 7)
 """In which rounds after a change its version is sent again. Node watch tries each message for five seconds."""
 IN_TURN = 10
 """Rounds between two versions that are sent for no reason."""
-PASSING = frozenset(
-    {
-        VolumePhase.ACQUIRING,
-        VolumePhase.MOUNTING,
-        VolumePhase.EXPORTING,
-        VolumePhase.VERIFYING,
-        VolumePhase.OPENING,
-        VolumePhase.RECLAIMING,
-        VolumePhase.LEAVING,
-    }
-)
-
-
-def can_wait(before: Report, after: Report) -> bool:
-    """Does it show no more than that steps follow each other? No other node acts on that."""
-    if replace(after, volumes=before.volumes) != before or after.volumes.keys() != before.volumes.keys():
-        return False
-    changed = ((before.volumes[name], each) for name, each in after.volumes.items() if each != before.volumes[name])
-    return all(
-        new.phase in PASSING and new.holding and (new.failed, new.fault) == (old.failed, old.fault)
-        for old, new in changed
-    )
 
 
 def _without_known_orders(report: Report, before: Report) -> Report:

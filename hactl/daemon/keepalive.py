@@ -8,6 +8,7 @@ from fencing.mirror import members
 from hactl.cluster.placement.succession import BEAT_MS
 from hactl.node import Node
 from hactl.protocol.phases import VolumePhase
+from hactl.reporter import Reporter
 from hactl.volume.local import LocalVolume
 from hactl.volume.state_machine.machine import DOUBT_MS
 from hactl.volume.state_machine.phases import Adopting, Checked
@@ -19,8 +20,8 @@ OVERDUE_BEAT_MS = BEAT_MS + 100
 
 
 class Keepalive:
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, node: Node, reporter: Reporter) -> None:
+        self._node, self._reporter = node, reporter
         self._beat_ms: int | None = None
         self._named: dict[str, VolumeDisks] = {}
 
@@ -64,7 +65,7 @@ class Keepalive:
         """Returns whether this node may serve without hactld (P12). Only a disk that can fence it makes that safe.
         Before the first report, it is not known which volumes an earlier hactld has left."""
         node = self._node
-        if not node.has_reported:
+        if self._reporter.last is None:
             return False
         held = ((name, volume) for name, volume in node.volumes.seen.items() if volume.runtime.machine.holding)
         return all(node.reserves(name) and not self._may_lose_snapshots(name, volume) for name, volume in held)

@@ -48,6 +48,7 @@ from hactl.notify.driver import Notifier
 from hactl.notify.requests import SETTINGS as NOTIFY_SETTINGS
 from hactl.notify.survey import ProblemSurvey
 from hactl.protocol.placement import MoveVolume
+from hactl.reporter import Reporter
 from hactl.snapshots.feature import SnapshotFeature
 from hactl.storage_checks.exerciser import Exerciser
 from hactl.storage_checks.relay import COMMAND as PREFLIGHT
@@ -58,7 +59,7 @@ from hactl.volume.health.expected import ExpectedVolumes
 from hactl.volume.health.helper_check import HelperCheck
 from hactl.volume.health.state_check import StateCheck
 from hactl.volume.inventory import Inventory
-from hactl.volume.local import NodeContext
+from hactl.volume.local import LocalVolume, NodeContext
 from hactl.volume.record import Records
 from hactl.volume.steps.gate import GateKeeper
 from hactl.volume.steps.turns import Turns
@@ -94,7 +95,8 @@ class DaemonParts:
             is_upgraded=lambda name: not self.node.releases.differing([name]),
         )
         self.node: Node = self._build_node(config, clock, messenger, takeovers)
-        self.keepalive: Keepalive = Keepalive(self.node)
+        self.reporter: Reporter = Reporter(self.node)
+        self.keepalive: Keepalive = Keepalive(self.node, self.reporter)
         self.router: Router = Router(node=self.node, messenger=messenger)
         self.witness = Witness(
             config=config,
@@ -145,7 +147,12 @@ class DaemonParts:
 
     def _build_node(self, config: Config, clock: HostClock, messenger: Messenger, takeovers: TakeoverCounts) -> Node:
         def changed() -> None:
-            self.node.changed()
+            self.reporter.changed()
+            self.keepalive.before_step()
+
+        def stepped(volume: LocalVolume) -> None:
+            self.reporter.stepped(volume)
+            self.keepalive.before_step()
 
         paths, cluster, boot = self.paths, config.cluster, uuid.uuid4().hex[:12]
         nodewatch, background, send = messenger.nodewatch, messenger.background, messenger.send
@@ -168,7 +175,7 @@ class DaemonParts:
             gate=gate,
             clock=clock,
             changed=changed,
-            stepped=lambda can_wait: self.node.stepped(can_wait),
+            stepped=stepped,
             keepalive=lambda: self.keepalive.send(),
             finished=lambda takeover: replica.record(TAKEOVER, takeover.as_json()),
             forbid=lambda volume, step: self.node.veto_reason(volume, step),
@@ -213,7 +220,9 @@ class DaemonParts:
                 files=files, watch=nodewatch, send=send, taken=self._configured, facts=lambda: self.node.facts()
             ),
             directives=directives,
-            before_step=lambda: self.keepalive.before_step(),
+            changed=changed,
+            renew_report=lambda repeat: self.reporter.renew(repeat),
+            report_now=lambda: self.reporter.report_now(),
             jobs=JobOwner(background, is_open=False),
         )
 

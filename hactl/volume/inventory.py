@@ -19,7 +19,7 @@ from fencing.errors import some
 from fencing.label import Disk, Label
 from fencing.mirror import members
 from hactl.background import in_pool
-from hactl.cluster.messages import ORDER_NONE, VolumeReport
+from hactl.cluster.messages import ORDER_NONE
 from hactl.config.local_disks import is_local
 from hactl.protocol.phases import VolumePhase
 from hactl.volume.local import LocalVolume, NodeContext
@@ -255,15 +255,6 @@ class Inventory:
         busy = [runtime.machine for runtime in self.running() if runtime.machine.phase in HOLDING]
         lost = sum(machine.lost for machine in busy)
         return len(busy) - lost, lost
-
-    def reports(self, unfit: str, *, reuse: bool = False) -> dict[str, VolumeReport]:
-        """`unfit` is the reason why this node can take no volume at all, or ""."""
-        found = {}
-        for name, volume in sorted(self.seen.items()):
-            is_at_rest = volume.runtime.machine.is_at_rest
-            found[name] = (volume.reported if reuse and is_at_rest else None) or volume.report(unfit)
-            volume.reported = found[name] if is_at_rest else None
-        return found
 
     def served(self, name: str) -> LocalVolume:
         """Raises RequestRefused unless this node serves the volume."""

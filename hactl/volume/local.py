@@ -102,8 +102,8 @@ class NodeContext:
     is_move_due: Callable[[str, int], bool] = lambda uuid, epoch: False
     """Returns whether the volume got settings in this epoch that need a move to take effect."""
     is_removed: Callable[[str], bool] = lambda uuid: False
-    stepped: Callable[[bool], None] = lambda can_wait: None
-    """Like `changed`, for a volume that has cleared its own `reported`."""
+    stepped: Callable[[LocalVolume], None] = lambda volume: None
+    """Like `changed`, if nothing but this volume has changed."""
     keepalive: Callable[[], None] = lambda: None
     """Tells node watch at once whether the volumes may be served without hactld."""
     chores: list[Chore] = field(default_factory=list)
@@ -169,8 +169,6 @@ class LocalVolume:
     is_idle: bool = False
     """No client waits for its disks, so this node rarely asks them (`upkeep/sweep.py`)."""
     ordered: OrderReport | None = None
-    reported: VolumeReport | None = None
-    """The last report, while the volume has been at rest since and no change was announced."""
     dropped: bool = False
 
     @property

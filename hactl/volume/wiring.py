@@ -15,9 +15,7 @@ from fs._service import VolumeService
 from fs.address.links.parents import names_on
 from hactl.background import JobOwner
 from hactl.cluster.messages import OrderNumber
-from hactl.cluster.updates import PASSING
 from hactl.config.local_disks import is_local
-from hactl.protocol.phases import VolumePhase
 from hactl.volume.changes.adopted import AdoptedChanges
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.changes.lun_set import LunSetChanges
@@ -44,16 +42,10 @@ def make_volume(
     """Returns a volume in the phase `standby` that follows `order`. No disk is opened, and no task is started."""
     label = luns.label
 
-    start: object = None
-    """It stays the same while the steps of a start merely follow each other."""
 
     def changed() -> None:
-        nonlocal start
-        volume.reported, machine, before = None, volume.runtime.machine, start
-        is_starting = machine.phase in PASSING and machine.phase is not VolumePhase.LEAVING and machine.holding
-        start = (machine.order, machine.failure) if is_starting else None
         volume.monitor.follow_phase()
-        node.stepped(is_starting and start == before)
+        node.stepped(volume)
 
     storage, changes = _make_storage(node, luns, known=lambda: volume.label, machine=lambda: volume.runtime.machine)
     runtime = VolumeRuntime(

@@ -199,7 +199,7 @@ def test_a_hactld_that_falls_silent_while_it_starts_serves_only_what_it_knows_to
                 for volume in node.volumes.seen.values():
                     patch.setattr(volume, "label", replace(volume.label, thin=thin))
                 send(keepalive)
-            phase = node.volumes.seen["v1"].runtime.machine.phase if node.has_reported else None
+            phase = node.volumes.seen["v1"].runtime.machine.phase if keepalive._reporter.last else None
             reached = {"connected": True, "adopting": phase is VolumePhase.MOUNTING, "adopted": phase in SERVED}
             if node.config.me == primary.name and reached[moment]:
                 primary.daemon.pause()

@@ -8,8 +8,8 @@ from functools import partial
 from types import SimpleNamespace
 
 from hactl.cluster import messages
-from hactl.cluster.messages import ORDER_NONE, Message, OrderNumber, Report, VolumeReport
-from hactl.cluster.updates import IN_TURN, Updates, can_wait
+from hactl.cluster.messages import ORDER_NONE, Message, Report, VolumeReport
+from hactl.cluster.updates import IN_TURN, Updates
 from hactl.config.directives import MAINTENANCE, Directive, placement_of
 
 IDLE = VolumeReport(phase="standby", holding=False, ready=True, why="", order=ORDER_NONE, epoch=1, owner="", wanted="")
@@ -95,13 +95,6 @@ def test_a_node_that_has_not_reported_gets_the_whole_every_second() -> None:
     pair.ends["a"].publish(report(v1=TAKING, v2=IDLE))
     pair.ends["a"].repeat()
     assert pair.sent == [report(v1=TAKING, v2=IDLE)] * 2
-
-
-def test_only_the_next_step_can_wait() -> None:
-    assert can_wait(report(v1=IDLE), report(v1=TAKING))
-    assert not can_wait(report(v1=TAKING, v2=IDLE), report(v1=IDLE, v2=TAKING))
-    assert not can_wait(report(v1=IDLE), replace(report(v1=TAKING), term=2))
-    assert not can_wait(report(v1=TAKING), report(v1=replace(TAKING, failed=OrderNumber(term=1, number=1))))
 
 
 def test_the_order_of_a_volume_is_sent_only_when_it_changes():

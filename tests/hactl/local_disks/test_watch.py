@@ -86,9 +86,9 @@ def test_nothing_is_sent_to_a_dead_node_or_from_the_host_of_a_mirror_witness(nod
 def test_a_node_reports_its_own_storage_link(nodes, tmp_path):
     nodes.link_faults[ADDRESSES["n1"]] = "eth1 is down"
     nodes.check(), nodes.check()
-    node = unstarted_hactld(tmp_path).node
-    node.features[0]._watch = nodes.watches["n1"]
-    assert "127.0.0.11 is unusable: eth1 is down" in node._report().disk_troubles["disk-n1"]
+    hactld = unstarted_hactld(tmp_path)
+    hactld.node.features[0]._watch = nodes.watches["n1"]
+    assert "127.0.0.11 is unusable: eth1 is down" in hactld.reporter.build().disk_troubles["disk-n1"]
 
 
 @pytest.mark.parametrize(
