@@ -18,13 +18,11 @@ def merged(problems: Iterable[Problem]) -> list[Problem]:
 
 
 def _grouped(problems: Iterable[Problem]) -> list[Problem]:
-    """All nodes that report the same about a volume share one problem."""
-    by_text: dict[str, Problem] = {}
+    """Problems that differ only in their nodes are one problem of all those nodes."""
+    nodes: dict[Problem, dict[str, None]] = {}
     for problem in problems:
-        text = problem.text.removeprefix(f"{problem.volume}: ")  # An error message begins with its volume.
-        first = by_text.get(text, problem)
-        by_text[text] = replace(first, text=text, nodes=tuple(dict.fromkeys((*first.nodes, *problem.nodes))))
-    return list(by_text.values())
+        nodes.setdefault(replace(problem, nodes=()), {}).update(dict.fromkeys(problem.nodes))
+    return [replace(problem, nodes=tuple(names)) for problem, names in nodes.items()]
 
 
 def _absorbed(problems: list[Problem]) -> list[Problem]:

@@ -54,7 +54,10 @@ def with_problems(
         found += of_volume
     # Missing reports may explain all other problems of a volume, and would make their steps wrong.
     doubtful = {name for name, status in rows.items() if status.awaits_reports}
-    certain = (each for each in (*found, *of_nodes) if each.volume not in doubtful or _is_doubt(each))
+    # A node's readiness repeats what the checks of a volume have already taken from the same report.
+    explained = {(each.volume, each.nodes) for each in found if kind_by_code(each.code) in service.REASONS}
+    found += (each for each in of_nodes if not each.volume or (each.volume, each.nodes) not in explained)
+    certain = (_without_subject(each) for each in found if each.volume not in doubtful or _is_doubt(each))
     details = [_completed(each, scene, rows.get(each.volume or ""), names) for each in merged(certain)]
     return replace(
         scene.state,
@@ -62,6 +65,11 @@ def with_problems(
         problems=tuple(_with_step(problem.sentence, problem) for problem in _listed(of_cluster)),
         problem_details=with_causes(details),
     )
+
+
+def _without_subject(problem: Problem) -> Problem:
+    """An error message begins with its volume, which the sentence would then name twice."""
+    return replace(problem, text=problem.text.removeprefix(f"{problem.volume}: "))
 
 
 def _is_doubt(problem: Problem) -> bool:

@@ -253,6 +253,10 @@ def nodes(scene: VolumeScene) -> Iterator[Problem]:
             yield CLIENT_LINK_DOUBTFUL(report.link.doubt, node=node)
 
 
+REASONS = (NODE_NOT_READY, VOLUME_UNUSABLE, VOLUME_MOVING)
+"""The `why` of a node's report becomes a problem of one of these kinds."""
+
+
 def _reason(scene: VolumeScene, node: str, report: VolumeReport, *, halted: bool) -> Problem:
     volume, text = scene.volume, report.why or report.phase
     lost_disks = None if volume.is_served else absence_among(volume.hosts.values(), scene.cluster.facts)
