@@ -7,10 +7,10 @@ from datetime import timedelta
 
 from fencing.label import MemberState
 from hactl.cluster.members import ClusterFacts
-from hactl.cluster.placement.copies import copies_of, newest_report
+from hactl.cluster.placement.copies import copies_of, newest_report, volume_on
 from hactl.cluster.problems import NODE_NOT_READY, ClusterScene, absence_among
 from hactl.config.local_disks import is_local, local_disks
-from hactl.config.storage_orders import pending_orders
+from hactl.config.storage_orders import ordered_luns, pending_orders
 from hactl.problems import Harm, Problem
 from hactl.problems.kinds import WARNING, ProblemKind, SeenBy
 from hactl.volume.problems import Checks, VolumeScene
@@ -54,7 +54,19 @@ def disks(scene: ClusterScene) -> Iterator[Problem]:
     for wwid, disk in local_disks(facts.orders.directives, facts.orders.numbers).items():
         for node, trouble in () if _is_lost(disk.node, facts) else disk_troubles(wwid, facts).items():
             text, cause = f"local disk {wwid}: {trouble}", _cause_of_errors(wwid, disk.node, facts)
-            yield DISK_UNUSABLE(text, node=node, planned=disk.node in scene.excused, cause=cause)
+            step = _step_if_left_over(wwid, disk.node, scene)
+            yield DISK_UNUSABLE(text, step, node=node, planned=disk.node in scene.excused, cause=cause)
+
+
+def _step_if_left_over(wwid: str, host: str, scene: ClusterScene) -> str:
+    """A lost disk stays shared when its volume is forgotten. A volume that no node reports may still need it."""
+    facts, report = scene.facts, dict(scene.facts.working()).get(host)
+    if report is None or wwid not in (report.lost_disks or ()):
+        return ""
+    is_unsure = scene.state.missing_volumes or not scene.informed or absence_among(facts.nodes, facts)
+    if is_unsure or volume_on(wwid, facts) or wwid in ordered_luns(facts.orders.directives):
+        return ""
+    return f"no node reports a volume on it; attach it again, or if it is lost, run `hactl disk remove {wwid}`"
 
 
 def unusable_devices(
@@ -81,7 +93,7 @@ SINGLE_COPY = ProblemKind(
     harm=Harm.SINGLE_COPY,
     needs_nodes=True,
     absorbs=NO_BACKUP_NODE,
-    follows=(BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED, NODE_NOT_READY),
+    follows=(BLOCKS_UNREADABLE, LEG_SICK, MIRROR_DEGRADED),
     shares_cause=True,
 )
 
@@ -106,7 +118,10 @@ def single_copy(scene: VolumeScene) -> Iterator[Problem]:
             step = f"to mirror it, run `hactl volume add-leg {volume.name} NODE:DEVICE --witness NODE`"
         elif scene.step is None and volume.change.next:  # Its disk was restored.
             step = f"to finish the change of its disks, run `hactl volume move {volume.name}`"
-    cause = absence_among(scene.leg_hosts() - {only}, scene.cluster.facts)
+    others = scene.leg_hosts() - {only}
+    returning = (node for node, report in scene.reports() if node in others and report.unchecked and not report.ready)
+    unready = (NODE_NOT_READY("", node=node, volume=volume.name) for node in returning)
+    cause = absence_among(others, scene.cluster.facts) or next(unready, None)
     yield SINGLE_COPY(text, step, planned=is_excused(scene), cause=cause)
 
 

@@ -53,6 +53,7 @@ READY_S = GIVE_UP_MS / 1000
 time: when its volume goes to another node, one whose disk fell silent with the primary's is not taken for ready."""
 OVERDUE_S = 1.0
 """A check that takes longer is reported, so that the leader learns of a common pause before a primary gives up."""
+NOT_CHECKED = "not checked yet"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +146,7 @@ class LocalVolume:
     waiting: bool = False
     """The check under way has taken longer than `OVERDUE_S`."""
     timeouts_due_s: float = 0.0
-    readiness_blocker: str | None = "not checked yet"
+    readiness_blocker: str | None = NOT_CHECKED
     """Why this node could not take the volume at the last check."""
     gone: str = ""
     """Which of its disks are not seen; "" = none."""
@@ -272,7 +273,7 @@ class LocalVolume:
             legs=legs,
             members=self._members(),
             fault=fault,
-            unchecked=machine.phase in SERVED and not self.monitor.checked,
+            unchecked=not self.monitor.checked if self.served else idle and self.readiness_blocker is NOT_CHECKED,
             # During an acquisition, the verdict can only be that of an earlier attempt.
             hand_over=machine.holding and machine.phase is not VolumePhase.ACQUIRING and health.verdict.hand_over,
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",

@@ -1,5 +1,6 @@
 """A problem of real disks ends when an administrator runs its next step as `hactl status` prints it."""
 
+import json
 import re
 from importlib import import_module
 
@@ -208,7 +209,7 @@ def test_a_volume_grows_to_keep_its_snapshots(lab):
     remove_v2(lab)
 
 
-@ends("mirror-degraded", "volume replace-lun", "volume-down", "volume remove")
+@ends("mirror-degraded", "volume replace-lun", "volume-down", "volume remove", "disk remove")
 def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
     add_v2(lab, 64, offset_mib=1280)  # At the start of /dev/ubdc, the leg would be found there by its label.
     power_cycle(lab.hosts["n2"])
@@ -224,3 +225,7 @@ def test_a_lost_disk_is_replaced_and_a_volume_without_disks_is_forgotten(lab):
     wait_until(lambda: {each.get("volume") for each in problems(lab)} - {None} == {"v2"}, "the disks of v1", 120, 2)
     follow(lab, shown(lab, "volume-down", "volume remove v2")[0])
     wait_until(lambda: not any(each.get("volume", "?") for each in problems(lab)), "its end", 120, every_s=2)
+    for disk in json.loads(hactl(lab, "hactl disk list --json", "n3")):
+        if disk["volume"] is None:
+            follow(lab, shown(lab, "disk-unusable", f"disk remove {disk['wwid']}")[0])
+    await_end(lab)

@@ -218,7 +218,7 @@ class VolumeReport(PlacementReport):
     recurring: str = ""
     """The cause of failures or repairs that keep recurring on this node."""
     unchecked: bool = False
-    """It serves the volume, and no health check has reached a verdict since it began."""
+    """No check has reached a verdict since it began to serve the volume, or since it became a backup node."""
     patience_s: int | None = None
     """For how long a pause of the storage it would keep its clients connected. None: not known yet."""
     move_awaits: tuple[str, ...] = ()

@@ -14,7 +14,7 @@ from fs.mount._file_system import DeviceWatch, connection_states
 from hactl.cluster.history.forecast import RecentReplays
 from hactl.errors import HaError
 from hactl.protocol.phases import VolumePhase
-from hactl.volume.local import OVERDUE_S, READY_S, LocalVolume
+from hactl.volume.local import NOT_CHECKED, OVERDUE_S, READY_S, LocalVolume
 
 CHECK_EVERY_S, IDLE_CHECK_EVERY_S = 2.0, 30.0
 _LASTS_S = (READY_S - CHECK_EVERY_S) / 2
@@ -39,7 +39,7 @@ class Readiness:
         if volume.served:  # The state machine checks the disk.
             volume.readiness_blocker, volume.checked_s = None, volume.node.clock.monotonic_s()
         elif not is_backup and volume.node.clock.monotonic_s() - volume.checked_s > _LASTS_S:
-            volume.readiness_blocker = volume.readiness_blocker or "not checked yet"
+            volume.readiness_blocker = volume.readiness_blocker or NOT_CHECKED
         if not self._may_idle:
             self.close()
         if not is_backup:

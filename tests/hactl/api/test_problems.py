@@ -264,3 +264,32 @@ def test_a_problem_keeps_its_time_while_its_text_changes_but_not_after_it_has_en
     lists = ([problem], [replace(problem, text="otherwise")], [], [problem])
     times = [[each.since_unix_s for each in onsets.dated(now, 10 + at)] for at, now in enumerate(lists)]
     assert times == [[10], [10], [], [13]]
+
+
+def test_a_node_that_is_not_ready_for_another_reason_does_not_hide_the_step_of_a_single_copy():
+    unready = node(volume(ready=False, why="no carrier", device="d"))
+    state = mirrored(("complete", "stale", "witness"), {"n2": unready})
+    assert {each.code: each.cause for each in state.problem_details} == {"node-not-ready": None, "single-copy": None}
+    assert "hactl disk list" in render.status(state)
+
+
+def test_the_same_words_of_two_kinds_remain_two_problems():
+    problems = (*reported("snapshots-impaired"), *reported("service-impaired"))
+    state = mirrored(("complete", "complete", "witness"), problems=problems)
+    assert [each.code for each in state.problem_details] == ["snapshots-impaired", "service-impaired"]
+
+
+@pytest.mark.parametrize("hindrance", [None, "in use", "missing volume", "scanning", "not lost"])
+def test_a_lost_disk_is_to_be_removed_only_if_no_volume_can_need_it(hindrance):
+    trouble = {"disk_troubles": {B: "its device is missing"}, "lost_disks": None if hindrance == "not lost" else (B,)}
+    n1 = node(volume(members={A: "complete", B: "stale", W: "witness"})) if hindrance == "in use" else without_volumes()
+    n2 = without_volumes()
+    state = typed_status(
+        orders=orders_in_force(DIRECTIVES, NUMBERS, 0),
+        missing={"v2": "uuid-v2"} if hindrance == "missing volume" else None,
+        n1=n1,
+        n2=replace(n2, report=replace(n2.report, **trouble)),
+        n3=replace(n2, report=replace(n2.report, scanning=hindrance == "scanning")),
+    )
+    [step] = (each.step for each in state.problem_details if each.code == "disk-unusable")
+    assert (f"`hactl disk remove {B}`" in step) == (hindrance is None)

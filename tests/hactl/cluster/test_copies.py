@@ -104,7 +104,7 @@ def test_a_disk_that_all_nodes_complain_about_is_one_incident(troubles, code):
 
 def test_a_returning_server_that_has_not_checked_the_volume_is_one_incident():
     members = {A: "complete", B: "stale", W: "witness"}
-    seen = cluster(b="stale", n2=node(volume(members=members, ready=False, why="not checked yet")))
+    seen = cluster(b="stale", n2=node(volume(members=members, ready=False, why="not checked yet", unchecked=True)))
     [incident] = incidents(typed_status(orders=seen.orders, **seen.nodes).problem_details)
     assert (incident.cause.problem.code, incident.worst.code) == ("node-not-ready", "single-copy")
 
