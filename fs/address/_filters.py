@@ -13,7 +13,7 @@ import struct
 from pyroute2.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, nla, nlmsg, rtnl
 from pyroute2.netlink.rtnl.tcmsg import tcmsg
 
-from fs.kernel._netlink import NetlinkSocket, encode
+from fs.kernel._netlink import NetlinkSocket, build, encode
 from fs.peers import NFS_PORT, RENEWAL_REPLY_BYTES
 
 _CLSACT_HANDLE = 0xFFFF0000
@@ -22,7 +22,7 @@ _ALL_PROTOCOLS = 0x0300  # ETH_P_ALL in network byte order
 REQUESTS, DEADLINE, RENEWALS = 1 << 16, 2 << 16, 3 << 16
 _HANDLE = 1
 """Named, so that the kernel replaces the deadline's filter by a new one without a gap."""
-_DIRECT_ACTION = 1
+_DIRECT_ACTION = ("TCA_BPF_FLAGS", 1)
 
 _INSTRUCTION = struct.Struct("=HBBI")
 _NETWORK = 0xFFF00000  # SKF_NET_OFF: offsets from the beginning of the IP header
@@ -127,10 +127,7 @@ class _Filter(nlmsg):  # type: ignore[misc]
 
 def hook(link: int | None) -> tcmsg:
     """The place for filters, for RTM_NEWQDISC."""
-    message = tcmsg()
-    message["index"], message["parent"], message["handle"] = link, rtnl.TC_H_CLSACT, _CLSACT_HANDLE
-    message["attrs"] = [("TCA_KIND", "clsact")]
-    return message
+    return build(tcmsg, ("TCA_KIND", "clsact"), index=link, parent=rtnl.TC_H_CLSACT, handle=_CLSACT_HANDLE)
 
 
 def refusal(link: int | None) -> nlmsg:
@@ -145,17 +142,13 @@ def withholding(link: int) -> nlmsg:
 
 
 def _classic(link: int | None, direction: int, priority: int, name: str, program: bytes) -> nlmsg:
-    message = _Filter()
-    message["index"] = link
-    message["parent"], message["info"] = direction, priority | _ALL_PROTOCOLS
-    options = [
-        ("TCA_BPF_OPS_LEN", len(program) // _INSTRUCTION.size),
-        ("TCA_BPF_OPS", program),
-        ("TCA_BPF_NAME", name),
-        ("TCA_BPF_FLAGS", _DIRECT_ACTION),
-    ]
-    message["attrs"] = [("TCA_KIND", "bpf"), ("TCA_OPTIONS", {"attrs": options})]
-    return message
+    code = ("TCA_BPF_OPS_LEN", len(program) // _INSTRUCTION.size), ("TCA_BPF_OPS", program)
+    return _filter(link, direction, priority, *code, ("TCA_BPF_NAME", name), _DIRECT_ACTION)
+
+
+def _filter(link: int | None, direction: int, priority: int, *options: tuple[str, object], handle: int = 0) -> nlmsg:
+    attributes = ("TCA_KIND", "bpf"), ("TCA_OPTIONS", {"attrs": list(options)})
+    return build(_Filter, *attributes, index=link, parent=direction, info=priority | _ALL_PROTOCOLS, handle=handle)
 
 
 def admission(link: int | None) -> tcmsg:
@@ -170,22 +163,14 @@ def release(link: int) -> tcmsg:
 
 def every_one(link: int | None, direction: int, priority: int) -> tcmsg:
     """For RTM_DELTFILTER."""
-    message = tcmsg()
-    message["index"], message["parent"], message["info"] = link, direction, priority | _ALL_PROTOCOLS
-    return message
+    return build(tcmsg, index=link, parent=direction, info=priority | _ALL_PROTOCOLS)
 
 
 def deadline_filters(link: int) -> bytes:
     """Each message ends with the descriptor of the program: whoever sends it puts that there."""
-    found = b""
-    for direction in (INGRESS, EGRESS):
-        message = _Filter()
-        message["index"], message["handle"] = link, _HANDLE
-        message["parent"], message["info"] = direction, DEADLINE | _ALL_PROTOCOLS
-        options = [("TCA_BPF_NAME", "hactl-lease"), ("TCA_BPF_FLAGS", _DIRECT_ACTION), ("TCA_BPF_FD", 0)]
-        message["attrs"] = [("TCA_KIND", "bpf"), ("TCA_OPTIONS", {"attrs": options})]
-        found += encode(message, rtnl.RTM_NEWTFILTER, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
-    return found
+    options = ("TCA_BPF_NAME", "hactl-lease"), _DIRECT_ACTION, ("TCA_BPF_FD", 0)
+    filters = (_filter(link, direction, DEADLINE, *options, handle=_HANDLE) for direction in (INGRESS, EGRESS))
+    return b"".join(encode(each, rtnl.RTM_NEWTFILTER, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE) for each in filters)
 
 
 def remove_deadline(netlink: NetlinkSocket, link: int) -> None:

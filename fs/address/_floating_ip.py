@@ -32,10 +32,10 @@ from fs.address._probe import host_interfaces, who_has
 from fs.address._tcp_path import address_fault, probe_tcp_path
 from fs.address.calls import Calls
 from fs.address.links._follower import HostFollower
-from fs.address.links._interfaces import IFF_UP
+from fs.address.links._interfaces import FOREVER, IFF_UP, all_addresses
 from fs.address.links._kinds import HOST_NAMESPACE, visiting
 from fs.errors import Tolerated
-from fs.kernel._netlink import NetlinkSocket, encode, open_socket
+from fs.kernel._netlink import NetlinkSocket, build, encode, open_socket
 from fs.kernel.threads._background import BackgroundThread
 from fs.model import GateMessages, Interface, VolumeSpec
 from fs.peers import NfsClient, Seen, TcpPeer, waves
@@ -58,7 +58,6 @@ _SO_SNDBUFFORCE, _TICKLE_BUFFER_BYTES = 32, 16 << 20
 """Tickles for dead hosts occupy the socket's buffer until ARP gives up, and must leave room for the others."""
 _PROBES = 2
 _PROBE_S = 0.04
-FOREVER = 0xFFFFFFFF
 _ADD = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE
 _RETRIES = Path("/proc/sys/net/ipv4/tcp_retries2")
 """This setting belongs to the namespace. TCP tries to send a withheld reply twice a second, and then gives up."""
@@ -195,17 +194,10 @@ class FloatingAddress:
         return b"".join(encode(self._message(*one, lifetime), kind, flags) for one in each)
 
     def _message(self, index: int, interface: Interface, lifetime: int) -> Any:
-        message = ifaddrmsg()
-        message["family"] = self.family
-        message["prefixlen"] = interface.network.prefixlen
-        message["index"] = index
-        message["flags"] = IFA_F_NODAD if interface.version == 6 else 0
-        message["attrs"] = [
-            ("IFA_LOCAL", str(interface.ip)),
-            ("IFA_ADDRESS", str(interface.ip)),
-            ("IFA_CACHEINFO", {"ifa_preferred": lifetime, "ifa_valid": lifetime, "cstamp": 0, "tstamp": 0}),
-        ]
-        return message
+        ends = ("IFA_LOCAL", str(interface.ip)), ("IFA_ADDRESS", str(interface.ip))
+        life = "IFA_CACHEINFO", {"ifa_preferred": lifetime, "ifa_valid": lifetime, "cstamp": 0, "tstamp": 0}
+        flags, length = IFA_F_NODAD if interface.version == 6 else 0, interface.network.prefixlen
+        return build(ifaddrmsg, *ends, life, family=self.family, prefixlen=length, index=index, flags=flags)
 
     def left_s(self) -> int | None:
         """For how many seconds it will live without a renewal; None if it is not there."""
@@ -219,12 +211,7 @@ class FloatingAddress:
         return self._background_netlink is not None and self._left_s(self._background_netlink) is not None
 
     def _left_s(self, netlink: NetlinkSocket) -> int | None:
-        for found in netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
-            text = str(found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS"))
-            if ipaddress.ip_address(text) in self._addresses:
-                life = found.get_attr("IFA_CACHEINFO")
-                return int(life["ifa_valid"]) if life else FOREVER
-        return None
+        return next((valid_s for _, own, valid_s in all_addresses(netlink) if own.ip in self._addresses), None)
 
     def remove(self) -> None:
         """Sets the links down, too: then a renewal that is still under way opens nothing."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import ipaddress
 import logging
 import os
 import socket
@@ -22,7 +21,6 @@ from pathlib import Path
 from typing import Any
 
 from pyroute2.netlink import rtnl
-from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
 from fs.address._link_events import ADDRESSES_AND_ROUTES, FILTERS, LINKS, RULES, NetworkEvents
@@ -31,7 +29,7 @@ from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import LINK
 from fs.address.links.parents import ambiguity, best_parents
 from fs.errors import NotPossible
-from fs.kernel._netlink import NetlinkSocket
+from fs.kernel._netlink import NetlinkSocket, build
 from fs.model import Interface
 from fs.shared import _libc
 
@@ -219,11 +217,6 @@ class Namespace:
             what = f"cannot create a link of the kind {kind} on {parent.get_attr('IFLA_IFNAME')}: {error.strerror}"
             raise NotPossible(self.volume, what, _REMEDIES.get(error.errno or 0, "see the kernel log")) from error
 
-    def host_addresses(self) -> Iterator[tuple[int, ipaddress.IPv4Address | ipaddress.IPv6Address]]:
-        """Yields each address of the host with the index of its interface."""
-        for found in self.host_netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
-            yield found["index"], ipaddress.ip_address(found.get_attr("IFA_LOCAL") or found.get_attr("IFA_ADDRESS"))
-
     def parent(
         self, interface: Interface, names: Collection[str] | None = None, host_netlink: NetlinkSocket | None = None
     ) -> int:
@@ -251,18 +244,14 @@ def _host_namespace() -> int:
 
 
 def get_link(netlink: NetlinkSocket, name_or_index: str | int) -> Any | None:
-    message = ifinfmsg()
     if isinstance(name_or_index, str):
-        message["attrs"] = [("IFLA_IFNAME", name_or_index)]
-    else:
-        message["index"] = name_or_index
-    return netlink.get(message, rtnl.RTM_GETLINK)
+        return netlink.get(build(ifinfmsg, ("IFLA_IFNAME", name_or_index)), rtnl.RTM_GETLINK)
+    return netlink.get(build(ifinfmsg, index=name_or_index), rtnl.RTM_GETLINK)
 
 
 def change_link(netlink: NetlinkSocket, index: int, *, set_flags: int = 0, clear_flags: int = 0, mtu: int = 0) -> None:
-    message = ifinfmsg()
-    message["index"], message["flags"], message["change"] = index, set_flags, set_flags | clear_flags
-    message["attrs"] = [("IFLA_MTU", mtu)] if mtu else []
+    attributes = [("IFLA_MTU", mtu)] if mtu else []
+    message = build(ifinfmsg, *attributes, index=index, flags=set_flags, change=set_flags | clear_flags)
     netlink.change(message, rtnl.RTM_NEWLINK)
 
 

@@ -30,11 +30,15 @@ def open_socket(protocol: int = socket.NETLINK_ROUTE) -> socket.socket:
     return sock
 
 
+def build(kind: Any, *attributes: tuple[str, object], **fields: object) -> Any:
+    """Returns a message of one of pyroute2's classes. The other fields are zero."""
+    message = kind()
+    message.update(fields, attrs=list(attributes))
+    return message
+
+
 def encode(message: Any, kind: int, flags: int, sequence: int = 1) -> bytes:
-    message["header"]["type"] = kind
-    message["header"]["flags"] = flags | _REQUEST
-    message["header"]["sequence_number"] = sequence
-    message["header"]["pid"] = 0
+    message["header"].update(type=kind, flags=flags | _REQUEST, sequence_number=sequence, pid=0)
     message.encode()
     return bytes(message.data)
 

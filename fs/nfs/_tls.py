@@ -17,7 +17,7 @@ from pyroute2.netlink import CTRL_CMD_GETFAMILY, GENL_ID_CTRL, NETLINK_GENERIC, 
 
 from fs.errors import NotPossible
 from fs.kernel import _tools
-from fs.kernel._netlink import NetlinkSocket
+from fs.kernel._netlink import NetlinkSocket, build
 from fs.rules.access import Access
 
 CONFIG = Path("/etc/tlshd.conf")
@@ -65,9 +65,7 @@ def _validity(pem: bytes) -> tuple[datetime, datetime]:
 
 
 def _kernel_has_handshakes() -> bool:
-    message = ctrlmsg()
-    message["cmd"], message["version"] = CTRL_CMD_GETFAMILY, 1
-    message["attrs"] = [("CTRL_ATTR_FAMILY_NAME", "handshake")]
+    message = build(ctrlmsg, ("CTRL_ATTR_FAMILY_NAME", "handshake"), cmd=CTRL_CMD_GETFAMILY, version=1)
     with closing(NetlinkSocket(NETLINK_GENERIC)) as netlink:
         return netlink.get(message, GENL_ID_CTRL) is not None
 

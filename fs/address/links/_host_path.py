@@ -21,10 +21,12 @@ from pyroute2.netlink import NLM_F_CREATE, NLM_F_REPLACE, rtnl
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 
 from fs.address._namespace import Link, Namespace, change_link, get_link
+from fs.address.frames import IpAddress
 from fs.address.links import _kinds
-from fs.address.links._interfaces import IFF_NOARP, IFF_UP
+from fs.address.links._interfaces import IFF_NOARP, IFF_UP, all_addresses
 from fs.address.links._routes import delete_route, route_message
 from fs.address.links.routes import MAIN_TABLE, IpRoute, NextHop
+from fs.kernel._netlink import build
 from fs.model import Interface
 
 PROTOCOL = 77
@@ -35,8 +37,6 @@ _PERMANENT = 0x80
 _LOOSE = 2
 _SET = NLM_F_CREATE | NLM_F_REPLACE
 
-Address = ipaddress.IPv4Address | ipaddress.IPv6Address
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostEnd:
@@ -44,7 +44,7 @@ class HostEnd:
 
     index: int
     mac: str
-    address: Address
+    address: IpAddress
 
 
 class HostPath:
@@ -56,7 +56,7 @@ class HostPath:
 
     def prepare(self) -> None:
         """Creates the host's links, which all volumes on a parent share, and gives them the parent's MTU."""
-        own, ends = list(self._namespace.host_addresses()), {}
+        own, ends = [(index, address.ip) for index, address, _ in all_addresses(self._namespace.host_netlink)], {}
         for link in self._namespace.links:
             near = [ip for index, ip in own if index == link.parent and ip in link.interfaces[0].network]
             if near and (found := self._host_link(link.parent)):
@@ -115,9 +115,6 @@ class HostPath:
             self._may_be_open = False
 
 
-def _neighbour(link: int, address: Address, mac: str) -> Any:
-    message = ndmsg()
-    message["family"] = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    message["ifindex"], message["state"] = link, _PERMANENT
-    message["attrs"] = [("NDA_DST", str(address)), ("NDA_LLADDR", mac)]
-    return message
+def _neighbour(link: int, address: IpAddress, mac: str) -> Any:
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    return build(ndmsg, ("NDA_DST", str(address)), ("NDA_LLADDR", mac), family=family, ifindex=link, state=_PERMANENT)

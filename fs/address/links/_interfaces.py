@@ -10,6 +10,7 @@ import fcntl
 import ipaddress
 import socket
 import struct
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from pyroute2.netlink import rtnl
@@ -20,6 +21,7 @@ from fs.kernel._netlink import NetlinkSocket
 from fs.model import Interface
 
 IFF_UP, IFF_RUNNING, IFF_NOARP = 0x1, 0x40, 0x80
+FOREVER = 0xFFFFFFFF
 ARPHRD_ETHER = 1
 _SIOCGIFNAME, _SIOCGIFFLAGS, _SIOCGIFHWADDR = 0x8910, 0x8913, 0x8927
 _BY_INDEX, _SHORT = struct.Struct("=16si20x"), struct.Struct("=16sH22x")
@@ -42,12 +44,20 @@ def name_and_flags(in_namespace: socket.socket, index: int) -> tuple[str, int] |
     return None
 
 
+def all_addresses(netlink: NetlinkSocket) -> Iterator[tuple[int, Interface, int]]:
+    """Yields the index of its interface, the address, and the seconds for which it is still valid."""
+    for message in netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
+        if text := message.get_attr("IFA_LOCAL") or message.get_attr("IFA_ADDRESS"):
+            life = message.get_attr("IFA_CACHEINFO")
+            valid_s = life["ifa_valid"] if life else FOREVER
+            yield message["index"], ipaddress.ip_interface((text, message["prefixlen"])), valid_s
+
+
 def with_addresses(netlink: NetlinkSocket) -> dict[str, HostInterface]:
     """Returns the interfaces that have an address, by name and in the kernel's order."""
     addresses: dict[int, list[Interface]] = {}
-    for message in netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR):
-        if text := message.get_attr("IFA_LOCAL") or message.get_attr("IFA_ADDRESS"):
-            addresses.setdefault(message["index"], []).append(ipaddress.ip_interface((text, message["prefixlen"])))
+    for index, address, _ in all_addresses(netlink):
+        addresses.setdefault(index, []).append(address)
     found = {}
     for index, own in addresses.items():
         with Tolerated(errno.ENODEV):

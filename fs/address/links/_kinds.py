@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, rtnl
-from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs.kernel._netlink import NetlinkSocket
+from fs.address.links._interfaces import all_addresses
+from fs.kernel._netlink import NetlinkSocket, build
 from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
@@ -44,8 +44,7 @@ def visiting(namespace: Path) -> Iterator[None]:
 
 def create_link(host: NetlinkSocket, kind: str, name: str, parent: Any, owner: str, *more: tuple[str, Any]) -> None:
     """Creates a link on `parent` unless the name is taken. `owner` determines the MAC address of a macvlan link."""
-    message = ifinfmsg()
-    message["attrs"] = [
+    attributes = [
         ("IFLA_IFNAME", name),
         ("IFLA_LINK", parent["index"]),
         *([("IFLA_ADDRESS", mac_of(owner, parent.get_attr("IFLA_ADDRESS") or ""))] if kind == "macvlan" else []),
@@ -53,13 +52,11 @@ def create_link(host: NetlinkSocket, kind: str, name: str, parent: Any, owner: s
         *more,
     ]
     with contextlib.suppress(FileExistsError):
-        host.change(message, rtnl.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL)
+        host.change(build(ifinfmsg, *attributes), rtnl.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL)
 
 
 def delete_link(netlink: NetlinkSocket, index: int) -> None:
-    message = ifinfmsg()
-    message["index"] = index
-    netlink.change(message, rtnl.RTM_DELLINK)
+    netlink.change(build(ifinfmsg, index=index), rtnl.RTM_DELLINK)
 
 
 def mac_of(volume: str, parent_mac: str) -> str:
@@ -105,7 +102,7 @@ def _switch(wanted: str, namespaces: Iterable[Path]) -> str:
                 if re.fullmatch(names, link.get_attr("IFLA_IFNAME"))
                 and link.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND") == other
             }
-            if found and any(address["index"] in found for address in netlink.dump(ifaddrmsg(), rtnl.RTM_GETADDR)):
+            if found and any(index in found for index, _, _ in all_addresses(netlink)):
                 line = "this node keeps %s, because %s is in use; to switch to %s, drain the node and restart hactld"
                 _log.warning(line, other, namespace.name, wanted)
                 return other

@@ -15,7 +15,7 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 from fs.address._namespace import Link, Namespace
 from fs.address.frames import IpAddress
 from fs.address.links.routes import MAIN_TABLE, IpRoute, Network, NextHop, for_link
-from fs.kernel._netlink import NetlinkSocket
+from fs.kernel._netlink import NetlinkSocket, build
 
 STATIC = 4
 _SECOND_TABLE, _LOCAL_TABLE = 100, 255
@@ -92,13 +92,10 @@ class RouteCopies:
     def _set_rule(
         self, priority: int, table: int, *, source: Network | None = None, destination: Network | None = None
     ) -> None:
-        old, new = fibmsg(), fibmsg()
-        old["family"] = new["family"] = self._family
-        old["attrs"] = [("FRA_PRIORITY", priority)]
+        old = build(fibmsg, ("FRA_PRIORITY", priority), family=self._family)
         with contextlib.suppress(FileNotFoundError):
             self._namespace.netlink.change(old, rtnl.RTM_DELRULE)
-        new["action"] = FR_ACT_TO_TBL
-        new["attrs"] = [("FRA_PRIORITY", priority), ("FRA_TABLE", table)]
+        new = build(fibmsg, ("FRA_PRIORITY", priority), ("FRA_TABLE", table), family=self._family, action=FR_ACT_TO_TBL)
         for length, name, network in (("src_len", "FRA_SRC", source), ("dst_len", "FRA_DST", destination)):
             if network is not None:
                 new[length] = network.prefixlen
@@ -140,19 +137,14 @@ def delete_route(netlink: NetlinkSocket, destination: Network, table: int, proto
 
 
 def _addressed(destination: Network, table: int, protocol: int) -> Any:
-    message = rtmsg()
-    message["family"] = socket.AF_INET if destination.version == 4 else socket.AF_INET6
-    message["table"], message["proto"], message["type"] = table, protocol, _UNICAST
-    message["dst_len"] = destination.prefixlen
-    message["attrs"] = [("RTA_DST", str(destination.network_address))]
-    return message
+    family = socket.AF_INET if destination.version == 4 else socket.AF_INET6
+    address, length = ("RTA_DST", str(destination.network_address)), destination.prefixlen
+    return build(rtmsg, address, family=family, dst_len=length, table=table, proto=protocol, type=_UNICAST)
 
 
 def _dump(netlink: NetlinkSocket, family: socket.AddressFamily) -> Iterator[tuple[int, IpRoute]]:
     """Yields the protocol and the route, for all unicast routes that depend only on the destination."""
-    request = rtmsg()
-    request["family"] = family
-    for found in netlink.dump(request, rtnl.RTM_GETROUTE):
+    for found in netlink.dump(build(rtmsg, family=family), rtnl.RTM_GETROUTE):
         table = found.get_attr("RTA_TABLE")
         if found["family"] != family or found["type"] != _UNICAST or table == _LOCAL_TABLE:
             continue
