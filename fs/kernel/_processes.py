@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
-from fs.errors import NotConfirmed
+from fs.errors import FsError, NotConfirmed
 from fs.shared import _libc
 
+_READY_WITHIN_S, _POLL_S = 10.0, 0.004
 _STOP_WITHIN_S = 5.0
 _SLOW_FACTOR = 6
 
@@ -63,17 +66,76 @@ class StartDeadline:
         return now_s > min(self._active_s + self._within_s, self._began_s + _SLOW_FACTOR * self._within_s)
 
 
-def process_works(pid: int | None, name: str) -> bool:
-    """Whether the process has this name, and is alive and not stopped."""
-    found, _, rest = _libc.try_read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
-    return found == name and rest[0] not in "TZX"
+class VolumeProcess:
+    """One such process. Only the worker thread may start it, because a child inherits the thread's namespaces."""
+
+    def __init__(self, volume: str, name: str, run: Path, module: str, mark: Path, *arguments: str) -> None:
+        """The process takes the `name` when it begins. Its first argument, `mark`, tells it from those of other
+        volumes."""
+        self.volume, self.name, self.log = volume, name, run / f"{name}.log"
+        self._mark = str(mark)
+        self.standby = PreloadedProgram(self.log, module, self._mark, *arguments)
+        self._child: subprocess.Popen[bytes] | None = None
+        self._adopted: int | None = None
+        """An earlier hactld started it, and its number may belong to another process by now."""
+        self._searched = False
+
+    def pid(self) -> int | None:
+        """Whoever started it. /proc is searched once, since only we start another."""
+        if self._child is not None and self._child.poll() is None:
+            return self._child.pid
+        self._child = None
+        if not self._searched:
+            self._adopted = next(filter(self._is_ours, _running(self.name)), None)
+            self._searched = True
+        if self._adopted is not None and not self._is_ours(self._adopted):
+            self._adopted = None
+        return self._adopted
+
+    def _is_ours(self, pid: int, *options: str) -> bool:
+        return {self._mark, *options} <= set(_libc.try_read_text(f"/proc/{pid}/cmdline").split("\0"))
+
+    def works(self) -> bool:
+        """Whether the process that was started or found last is alive and not stopped. May be called by any thread."""
+        pid = child.pid if (child := self._child) else self._adopted
+        found, _, rest = _libc.try_read_text(f"/proc/{pid}/stat").partition("(")[2].rpartition(") ")
+        return found == self.name and rest[0] not in "TZX"
+
+    def prepare(self) -> None:
+        if self.pid() is None:
+            self.standby.load()
+
+    def send(self, number: signal.Signals) -> None:
+        if (pid := self.pid()) is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def resume(self) -> None:
+        """Continues the process if a signal stopped it."""
+        self.send(signal.SIGCONT)
+
+    def _wait_until(self, is_ready: Callable[[], bool]) -> None:
+        deadline = StartDeadline(_READY_WITHIN_S)
+        while not is_ready():
+            if (pid := self.pid()) is None:
+                raise FsError(self.volume, f"{self.name} exited immediately", f"see {self.log}")
+            if deadline.has_passed(pid):
+                raise NotConfirmed(self.volume, f"{self.name} did not become ready in time", f"see {self.log}")
+            time.sleep(_POLL_S)
+
+    def _terminate(self, first: signal.Signals) -> None:
+        """Returns when the process has ended."""
+        if (pid := self.pid()) is not None:
+            if not any(_end(pid, number, _STOP_WITHIN_S) for number in (first, signal.SIGKILL)):
+                advice = "if the disk does not return, reboot this node"
+                raise NotConfirmed(self.volume, f"{self.name} (pid {pid}) is waiting for the disk", advice)
+            self.pid()  # reaps
 
 
-def terminate(volume: str, name: str, pid: int, first: signal.Signals = signal.SIGTERM) -> None:
-    """Returns when the process has ended."""
-    if not any(_end(pid, number, _STOP_WITHIN_S) for number in (first, signal.SIGKILL)):
-        advice = "if the disk does not return, reboot this node"
-        raise NotConfirmed(volume, f"{name} (pid {pid}) is waiting for the disk", advice)
+def _running(name: str) -> list[int]:
+    """The processes with this name. Unlike `cmdline`, `comm` can be read if a process hangs."""
+    names = Path("/proc").glob("[0-9]*/comm")
+    return [int(comm.parent.name) for comm in names if _libc.try_read_text(comm).strip() == name]
 
 
 def _end(pid: int, number: signal.Signals, within_s: float) -> bool:

@@ -11,14 +11,13 @@ import itertools
 import logging
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Iterator, Mapping
 from io import FileIO
 from pathlib import Path
 
-from fs.errors import FsError, NotConfirmed, Tolerated
-from fs.kernel._processes import PreloadedProgram, StartDeadline, process_works, terminate
+from fs.errors import Tolerated
+from fs.kernel._processes import VolumeProcess
 from fs.kernel._record import Record
 from fs.kernel.record import COPIES, Room
 from fs.kernel.words import quote
@@ -29,18 +28,13 @@ from fs.nfs.tracking import recorded as clients
 from fs.nfs.tracking._kernel import ADMITTING, ALLOWED, ENTRANCE, IDLE_CLIENTS
 from fs.nfs.tracking.keeper import IdleClients
 from fs.nfs.tracking.recorded import NOBODY, Recorded
-from fs.shared._libc import read_text, try_read_text
-
-_POLL_S = 0.004
-_READY_WITHIN_S = 10.0
+from fs.shared._libc import read_text
 
 _log = logging.getLogger(__name__)
 
 
-class Tracker:
-    """That process of one volume. Worker thread only: children inherit its namespaces."""
-
-    name = _recorder.NAME
+class Tracker(VolumeProcess):
+    """That process of one volume. Worker thread only."""
 
     def __init__(
         self,
@@ -56,19 +50,14 @@ class Tracker:
     ) -> None:
         """`export` is the exported path, whose barriers the process keeps. `mount` is for `MOUNT_OPTION`, and `root`
         for `ROOT_OPTION`."""
-        self.volume = volume
         self.pipefs = pipefs
-        self.log = run / f"{self.name}.log"
         self._run, self._admitting = run, f"{run}/{ADMITTING}"
         option = _recorder.VIEWS_OPTION if has_views else _recorder.EXPORT_OPTION
         numbered = (f"{_recorder.ROOT_OPTION}{root}",) if root else ()
         self._options = (*numbered, f"{_recorder.MOUNT_OPTION}{mount}", f"{option}{quote(export)}")
         self._record = Record(room)
         place = (str(room.offset), str(room.size), *room.partitions)
-        self.standby = PreloadedProgram(self.log, _recorder.__name__, str(pipefs), *place, *self._options)
-        self._child: subprocess.Popen[bytes] | None = None
-        self._adopted: int | None = None
-        self._searched = False
+        super().__init__(volume, _recorder.NAME, run, _recorder.__name__, pipefs, *place, *self._options)
 
     def secure(self) -> None:
         """Replaces a lost record by an empty one. OSError: the disk does not answer, and the record is kept."""
@@ -109,29 +98,6 @@ class Tracker:
             return Tracking.ATTACHED
         return Tracking.READY if str(self.pipefs / "nfsd") in files else Tracking.STARTING
 
-    def pid(self) -> int | None:
-        """Whoever started it. /proc is searched once, since only we start another."""
-        if self._child is not None and self._child.poll() is None:
-            return self._child.pid
-        self._child = None
-        if not self._searched:
-            self._adopted = next(filter(self._is_ours, _running(self.name)), None)
-            self._searched = True
-        if self._adopted is not None and not self._is_ours(self._adopted):
-            self._adopted = None
-        return self._adopted
-
-    def works(self) -> bool:
-        """Whether the process that was started or found last is alive and not stopped. May be called by any thread."""
-        child = self._child
-        return process_works(child.pid if child is not None else self._adopted, self.name)
-
-    def resume(self) -> None:
-        """Continues the process if a signal stopped it."""
-        if (pid := self.pid()) is not None:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
-
     def outdated(self) -> bool:
         """Whether the running process lacks one of the options, as one of 0.5.0 does, which has no relay."""
         pid = self.pid()
@@ -167,13 +133,6 @@ class Tracker:
         except (OSError, ValueError):
             return IdleClients()
 
-    def _is_ours(self, pid: int, *options: str) -> bool:
-        return {str(self.pipefs), *options} <= set(try_read_text(f"/proc/{pid}/cmdline").split("\0"))
-
-    def prepare(self) -> None:
-        if self.pid() is None:
-            self.standby.load()
-
     def start(self) -> None:
         """Does not wait until the process is ready."""
         if self.pid() is None:
@@ -184,13 +143,7 @@ class Tracker:
 
     def wait_ready(self, wanted: Tracking = Tracking.READY) -> None:
         """Returns when it looks for the kernel's pipe, or has it open. ATTACHED: only then."""
-        deadline = StartDeadline(_READY_WITHIN_S)
-        while self.state() not in (wanted, Tracking.ATTACHED):
-            if (pid := self.pid()) is None:
-                raise FsError(self.volume, f"{self.name} exited immediately", f"see {self.log}")
-            if deadline.has_passed(pid):
-                raise NotConfirmed(self.volume, f"{self.name} did not become ready in time", f"see {self.log}")
-            time.sleep(_POLL_S)
+        self._wait_until(lambda: self.state() in (wanted, Tracking.ATTACHED))
 
     @contextlib.contextmanager
     def first_in_line(self) -> Iterator[None]:
@@ -213,15 +166,8 @@ class Tracker:
 
     def stop(self) -> None:
         """Returns when the process has ended, because it keeps the disk busy."""
-        if (pid := self.pid()) is not None:
-            terminate(self.volume, self.name, pid)
-            self.pid()  # reaps
+        self._terminate(signal.SIGTERM)
         (self._run / IDLE_CLIENTS).unlink(missing_ok=True)
-
-
-def _running(name: str) -> list[int]:
-    """The processes with this name. Unlike `cmdline`, `comm` can be read if a process hangs."""
-    return [int(comm.parent.name) for comm in Path("/proc").glob("[0-9]*/comm") if try_read_text(comm).strip() == name]
 
 
 def _open_files(pid: int) -> set[str]:

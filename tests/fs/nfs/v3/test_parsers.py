@@ -59,7 +59,7 @@ def nfs3(own_network, spec, tmp_path, monkeypatch):
     """The side protocols of a volume, without nfsd."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[4]))
     monkeypatch.setattr(_lockd, "END_GRACE", tmp_path / "nlm_end_grace")
-    monkeypatch.setattr("fs.nfs.v3._process._READY_WITHIN_S", 120)
+    monkeypatch.setattr("fs.kernel._processes._READY_WITHIN_S", 120)
     (tmp_path / "sda1").write_bytes(bytes(1920 << 10))
     room = Room((str(tmp_path / "sda1"),), 0, 1920 << 10)
     MonitorRecord(room).replace(Monitored(7))
