@@ -25,7 +25,6 @@ from pyroute2.netlink.rtnl.ifaddrmsg import IFA_F_NODAD, ifaddrmsg
 from fs.address import frames
 from fs.address._defence import Defence, ProveLease, no_lease
 from fs.address._filters import admission, deadline_filters, hook, refusal, release, remove_deadline, withholding
-from fs.address._link_events import NetworkEvents, watch_links
 from fs.address._namespace import Link, Namespace, change_link
 from fs.address._peer_file import PeerFile, connected
 from fs.address._probe import host_interfaces, who_has
@@ -39,6 +38,7 @@ from fs.kernel._netlink import NetlinkSocket, build, encode, open_socket
 from fs.kernel.threads._background import BackgroundThread
 from fs.model import GateMessages, Interface, VolumeSpec
 from fs.peers import NfsClient, Seen, TcpPeer, waves
+from fs.shared._link_events import NetworkEvents, watch_links
 
 __all__ = [
     "FloatingAddress",

@@ -23,7 +23,6 @@ from typing import Any
 from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from fs.address._link_events import ADDRESSES_AND_ROUTES, FILTERS, LINKS, RULES, NetworkEvents
 from fs.address.links import _interfaces, _kinds
 from fs.address.links._interfaces import IFF_UP
 from fs.address.links._kinds import LINK
@@ -32,6 +31,7 @@ from fs.errors import NotPossible
 from fs.kernel._netlink import NetlinkSocket, build
 from fs.model import Interface
 from fs.shared import _libc
+from fs.shared._link_events import ADDRESSES_AND_ROUTES, FILTERS, LINKS, RULES, NetworkEvents
 
 _log = logging.getLogger(__name__)
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from fs.address._floating_ip import FloatingAddress
-from fs.address._link_events import NetworkEvents
 from fs.health import _network
 from fs.health._holds import hold_below
 from fs.health._network import Finding
@@ -18,6 +17,7 @@ from fs.model import Mounted, VolumeSpec
 from fs.mount._file_system import FileSystem
 from fs.nfs._server import NfsServer
 from fs.nfs.load.hangs import Hang
+from fs.shared._link_events import NetworkEvents
 
 _FILE_SYSTEM_EVERY = 2
 """The file system is checked at every second call: no repair depends on it."""

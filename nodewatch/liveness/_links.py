@@ -2,30 +2,24 @@
 
 A process of its own looks (`python -m nodewatch.liveness._links`, started by node watch, ends with it): the
 kernel may keep such a question waiting, and no heartbeat shall wait for it. It asks `ip`: pyroute2 would take 20 MB.
-
-An event on the bound socket is only a doorbell: it says "look again", and what is looked at is the present state. So a
-lost or coalesced event (ENOBUFS) costs nothing, and the events' order does not matter.
 """
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import select
-import socket
 import subprocess
 import sys
 import time
 from typing import TYPE_CHECKING, Any
 
+from fs.shared._link_events import ADDRESSES_AND_ROUTES, LINKS, NetworkEvents, is_about_host_path
+
 if TYPE_CHECKING:  # the process itself needs none of it
     from nodewatch.config.cluster import ClusterConfig, NodeConfig
 
-_GROUPS = 0x1 | 0x10 | 0x100 | 0x40 | 0x400
-"""RTMGRP_ LINK, IPV4_IFADDR, IPV6_IFADDR, IPV4_ROUTE, IPV6_ROUTE."""
-_ROUTE_MESSAGES, _PROTOCOL_AT, _HOST_PATH = (24, 25), 21, 77
-"""hactld adds and removes a route with this protocol whenever a volume moves (`fs/address/links/_host_path.py`)."""
+_GROUPS = LINKS | ADDRESSES_AND_ROUTES[4] | ADDRESSES_AND_ROUTES[6]
 _PAUSE_S = 0.02
 """Between two looks: events come in bursts, and a router's table may change all the time."""
 
@@ -71,40 +65,18 @@ def main() -> None:
     """Write the state of every link, one JSON list a line, now and at each change, until the other end hangs up."""
     os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))  # node watch's own priority is not for this
     links: list[list[str]] = json.loads(sys.argv[1])
-    bell = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
-    bell.bind((0, _GROUPS))
-    bell.setblocking(False)
+    events = NetworkEvents(_GROUPS, lambda message: not is_about_host_path(message))
     reported: list[str] = []
     while True:
-        interfaces = _ip("address", "show", check=True)
-        found = [trouble_of(interfaces, address, peers) for address, *peers in links]
-        if found != reported:
-            reported = found
-            print(json.dumps(found), flush=True)
-        changed = False
-        while not changed:
-            readable, _, _ = select.select([bell, sys.stdin], [], [])
-            if sys.stdin in readable:
-                return
-            time.sleep(_PAUSE_S)
-            changed = _rang(bell)
-
-
-def _rang(bell: socket.socket) -> bool:
-    """Reads all events, and returns whether one of them may concern a heartbeat link."""
-    rang = False
-    while True:
-        try:
-            event = bell.recv(65536)
-        except BlockingIOError:
-            return rang
-        except OSError as error:
-            if error.errno != errno.ENOBUFS:
-                raise
-            rang = True
-        else:
-            is_route = int.from_bytes(event[4:6], sys.byteorder) in _ROUTE_MESSAGES
-            rang = rang or not (is_route and event[_PROTOCOL_AT] == _HOST_PATH)
+        if events.changed():
+            interfaces = _ip("address", "show", check=True)
+            found = [trouble_of(interfaces, address, peers) for address, *peers in links]
+            if found != reported:
+                reported = found
+                print(json.dumps(found), flush=True)
+        if sys.stdin in select.select([events, sys.stdin], [], [])[0]:
+            return
+        time.sleep(_PAUSE_S)
 
 
 def trouble_of(interfaces: list[Any], address: str, peers: list[str]) -> str:

@@ -6,7 +6,6 @@ import logging
 import socket
 from collections.abc import Callable, Iterable
 
-from fs.address._link_events import ADDRESSES_AND_ROUTES, LINKS, NetworkEvents
 from fs.address._namespace import Link, Namespace
 from fs.address.links import _kinds
 from fs.address.links._host_path import HostPath
@@ -14,6 +13,7 @@ from fs.address.links._neighbours import Neighbours
 from fs.address.links._routes import RouteCopies
 from fs.errors import NotPossible
 from fs.model import VolumeSpec
+from fs.shared._link_events import ADDRESSES_AND_ROUTES, LINKS, NetworkEvents
 
 _log = logging.getLogger(__name__)
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import socket
-import struct
 from dataclasses import dataclass
 from typing import Any
 
@@ -28,11 +27,8 @@ from fs.address.links._routes import delete_route, route_message
 from fs.address.links.routes import MAIN_TABLE, IpRoute, NextHop
 from fs.kernel._netlink import build
 from fs.model import Interface
+from fs.shared._link_events import HOST_PATH, is_about_host_path
 
-PROTOCOL = 77
-"""Marks the routes, so that node watch can ignore them (`nodewatch/liveness/_links.py`)."""
-_KIND_AND_PROTOCOL = struct.Struct("=4xH15xB")
-_ROUTE_EVENTS = ((rtnl.RTM_NEWROUTE, PROTOCOL), (rtnl.RTM_DELROUTE, PROTOCOL))
 _PERMANENT = 0x80
 _LOOSE = 2
 _SET = NLM_F_CREATE | NLM_F_REPLACE
@@ -88,8 +84,7 @@ class HostPath:
 
     def is_of_another_volume(self, message: bytes) -> bool:
         """Returns whether this netlink notification is about the host's route to another floating IP."""
-        is_path = _KIND_AND_PROTOCOL.unpack_from(message) in _ROUTE_EVENTS
-        return is_path and not any(served.ip.packed in message for served in self._served)
+        return is_about_host_path(message) and not any(served.ip.packed in message for served in self._served)
 
     def is_used_by(self, clients: frozenset[str]) -> bool:
         return any(str(end.address) in clients for end in self._ends.values())
@@ -102,7 +97,7 @@ class HostPath:
             for served in link.interfaces:
                 host.change(_neighbour(end.index, served.ip, link.mac.hex(":")), rtnl.RTM_NEWNEIGH, _SET)
                 alone, hops = ipaddress.ip_network(served.ip), (NextHop(interface=end.index),)
-                message = route_message(IpRoute(destination=alone, hops=hops, metric=1), PROTOCOL)
+                message = route_message(IpRoute(destination=alone, hops=hops, metric=1), HOST_PATH)
                 message["attrs"].append(("RTA_PREFSRC", str(end.address)))
                 with contextlib.suppress(FileExistsError):
                     host.change(message, rtnl.RTM_NEWROUTE, NLM_F_CREATE)
@@ -111,7 +106,7 @@ class HostPath:
         """Afterwards the host looks for the floating IPs on the network again."""
         if self._may_be_open:
             for served in self._served:
-                delete_route(self._namespace.host_netlink, ipaddress.ip_network(served.ip), MAIN_TABLE, PROTOCOL)
+                delete_route(self._namespace.host_netlink, ipaddress.ip_network(served.ip), MAIN_TABLE, HOST_PATH)
             self._may_be_open = False
 
 

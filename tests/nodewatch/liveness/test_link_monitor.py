@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import socket
 import struct
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from pyroute2.netlink.rtnl import RTM_DELROUTE, RTM_NEWLINK, RTM_NEWROUTE
 
-from fs.address.links._host_path import PROTOCOL
-from nodewatch.liveness._links import _rang
+from fs.shared._link_events import HOST_PATH, is_about_host_path
 
 TOP = Path(__file__).parents[3]
 
@@ -25,10 +24,14 @@ def test_carrier_address_and_route_are_told_as_they_change() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize(("protocols", "looks"), [([PROTOCOL], False), ([4], True), ([4, PROTOCOL], True)])
-def test_the_route_that_follows_a_volume_starts_no_process(protocols: list[int], looks: bool) -> None:
-    kernel, bell = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    with kernel, bell:
-        for protocol in protocols:
-            kernel.send(struct.pack("=IH10x5xB6x", 28, 25, protocol))  # RTM_DELROUTE
-        assert _rang(bell) is looks
+@pytest.mark.parametrize(
+    ("kind", "protocol", "is_ignored"),
+    [
+        (RTM_NEWROUTE, HOST_PATH, True),
+        (RTM_DELROUTE, HOST_PATH, True),
+        (RTM_DELROUTE, 4, False),
+        (RTM_NEWLINK, HOST_PATH, False),
+    ],
+)
+def test_the_route_that_follows_a_volume_starts_no_process(kind: int, protocol: int, is_ignored: bool) -> None:
+    assert is_about_host_path(struct.pack("=IH10x5xB6x", 28, kind, protocol)) is is_ignored

@@ -7,7 +7,7 @@ import pytest
 
 SCRIPT = """
 import asyncio, subprocess
-from fs.address._link_events import watch_links
+from fs.shared._link_events import watch_links
 
 async def main():
     changed = asyncio.Event()
@@ -33,7 +33,7 @@ def test_each_change_of_an_interface_is_noticed():
 
 EVENTS = """
 import os, socket
-from fs.address import _link_events as events
+from fs.shared import _link_events as events
 from fs.kernel._device import mounts
 
 watch = events.NetworkEvents(events.LINKS | events.ADDRESSES_AND_ROUTES[4] | events.RULES[4])
