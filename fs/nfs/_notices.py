@@ -61,8 +61,7 @@ class Notices:
     def close(self) -> None:
         listener, self._listener = self._listener, None
         if listener is not None:
-            self._background.unwatch(listener.fileno())
-            listener.close()
+            self._background.discard(listener.detach())
             self._background.soon(lambda: self._each(self._drop))
 
     def _each(self, do: Callable[[socket.socket], None]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -27,17 +28,20 @@ class BackgroundThread:
     def watch(self, fd: int, readable: Callable[[], None]) -> None:
         self._loop.call_soon_threadsafe(self._loop.add_reader, fd, readable)
 
-    def unwatch(self, *fds: int) -> None:
-        """Returns when no callback for them runs any more: the caller may close them."""
-        removed = threading.Event()
+    def discard(self, *fds: int) -> None:
+        """Closes watched descriptors, when no callback for them runs any more."""
+        if fds:
+            self.call(lambda: [self._loop.remove_reader(fd) for fd in fds])
+        for fd in fds:
+            os.close(fd)
 
-        def remove() -> None:
-            for fd in fds:
-                self._loop.remove_reader(fd)
-            removed.set()
+    def call(self, callback: Callable[[], object]) -> None:
+        """Returns after the callback, and so after all that the thread had begun before."""
 
-        self._loop.call_soon_threadsafe(remove)
-        removed.wait()
+        async def run() -> None:
+            callback()
+
+        self.submit(run()).result()
 
     def soon(self, callback: Callable[[], object]) -> None:
         self._loop.call_soon_threadsafe(callback)

@@ -193,10 +193,8 @@ class ExportResponder:
         channels, self._channels = self._channels, {}
         caches, self._caches = self._caches, None
         if channels:
-            self._background.unwatch(*channels.values())
+            self._background.discard(*channels.values())
             self._names.unwatch()
-        for fd in channels.values():
-            os.close(fd)
         if caches is not None:
             os.close(caches)
 

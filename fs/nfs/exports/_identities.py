@@ -35,10 +35,7 @@ class IdentityResponder:
 
     def close(self) -> None:
         channels, self._channels = self._channels, {}
-        if channels:
-            self._background.unwatch(*channels.values())
-        for fd in channels.values():
-            os.close(fd)
+        self._background.discard(*channels.values())
 
     def _serve(self, cache: str, fd: int) -> None:
         try:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from fs.errors import Tolerated
 from fs.kernel._directory import open_below
-from fs.nfs.exports._tree import FLAGS, bind, bind_in_place, by_descriptor
+from fs.nfs.exports._tree import FLAGS, bind, bind_in_place, by_descriptor, detach
 from fs.shared import _libc
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
@@ -143,11 +143,6 @@ def _identity_at(directory: str) -> tuple[int, bytes] | None:
 
 def _mount_empty(place: int) -> None:
     _libc.mount("hactl", by_descriptor(place), "tmpfs", FLAGS, f"mode={_MODE:o},size=4k")
-
-
-def detach(path: str) -> None:
-    with Tolerated(errno.EINVAL, errno.ENOENT):  # Nothing is mounted there.
-        _libc.umount(path, _libc.MNT_DETACH | _libc.UMOUNT_NOFOLLOW)
 
 
 def remove_place(export: Path, directory: str) -> None:

@@ -226,7 +226,8 @@ class ExportTree:
             flush_handles()
         for tree in self._trees.iterdir():
             if tree.with_suffix("") != self._root:
-                _detach(tree)
+                detach(str(tree))
+                tree.rmdir()  # This also detaches the copies of the tree in other mount namespaces.
         self._announce()
         if self._root is None:
             self._trees.rmdir()
@@ -278,9 +279,7 @@ def _explain(error: OSError) -> str:
     return f"{error.filename} is a file or a symbolic link" if linked else f"{error.filename}: {error.strerror}"
 
 
-def _detach(tree: Path) -> None:
-    """Files that clients have open stay usable. Removing the directory also detaches the copies of the tree in other
-    mount namespaces."""
-    with Tolerated(errno.EINVAL):  # Nothing is mounted there.
-        _libc.umount(str(tree), _libc.MNT_DETACH)
-    tree.rmdir()
+def detach(path: str) -> None:
+    """Files that clients have open stay usable."""
+    with Tolerated(errno.EINVAL, errno.ENOENT):  # Nothing is mounted there.
+        _libc.umount(path, _libc.MNT_DETACH | _libc.UMOUNT_NOFOLLOW)

@@ -35,7 +35,8 @@ from fs.errors import FsError, Tolerated
 from fs.kernel.threads._background import BackgroundThread
 from fs.kernel.threads._pool import CallQueue
 from fs.nfs.exports import views
-from fs.nfs.exports._shelf import Part, Shelf, detach, remove_place
+from fs.nfs.exports._shelf import Part, Shelf, remove_place
+from fs.nfs.exports._tree import detach
 from fs.nfs.exports.channel import ServedExports
 from fs.nfs.exports.views import SnapshotView
 from fs.nfs.tracking._view_paths import ViewPaths
@@ -182,8 +183,7 @@ class SnapshotViews:
         """The mounts and the answers stay. May be called by any thread."""
         self._serving, pipe, self._pipe = False, self._pipe, None
         if pipe is not None:
-            self._background.unwatch(pipe)
-            os.close(pipe)
+            self._background.discard(pipe)
         with self._lock:
             self._close_shelves()
 
@@ -328,16 +328,8 @@ class SnapshotViews:
                 raise
             self._complete[key] = True
             # Linux 7.2 keeps using an entry of this cache that is overwritten with an expired one.
-            self._in_background(partial(self._flush, "nfsd.export"))
+            self._background.call(partial(self._flush, "nfsd.export"))
         self._complete = {other: asked for other, asked in self._complete.items() if other != key} | {key: True}
-
-    def _in_background(self, call: Callable[[], None]) -> None:
-        """Returns after the call, and so after any reply that the background thread had decided on before."""
-
-        async def run() -> None:
-            call()
-
-        self._background.submit(run()).result()
 
     def _nested_count(self) -> int:
         return sum(len(self._nodes[owner]) - 1 for owner, _ in self._complete)
@@ -351,7 +343,7 @@ class SnapshotViews:
         self._withdraw()
         if unused:
             self._complete = {key: asked for key, asked in self._complete.items() if key not in unused}
-            self._in_background(lambda: None)
+            self._background.call(lambda: None)  # This waits for the replies that the thread has decided on.
             for owner, name in unused:
                 self._shelves[owner].detach(name)
             self._flush("nfsd.fh")  # The recorder may have read an answer just before it was withdrawn.

@@ -16,7 +16,7 @@ def background() -> Iterator[BackgroundThread]:
     thread.close()
 
 
-def test_a_readable_descriptor_is_read_until_it_is_unwatched(background: BackgroundThread) -> None:
+def test_a_readable_descriptor_is_read_until_it_is_discarded(background: BackgroundThread) -> None:
     read, (out, into) = threading.Semaphore(0), os.pipe()
 
     def readable() -> None:
@@ -27,10 +27,13 @@ def test_a_readable_descriptor_is_read_until_it_is_unwatched(background: Backgro
     for _ in range(2):
         os.write(into, b"x")
         assert read.acquire(timeout=WITHIN_S)
-    background.unwatch(out)
+    copy = os.dup(out)
+    background.discard(out)
+    with pytest.raises(OSError):
+        os.fstat(out)
     os.write(into, b"x")
-    assert os.read(out, 1) == b"x"
-    os.close(out)
+    assert os.read(copy, 1) == b"x"
+    os.close(copy)
     os.close(into)
 
 
