@@ -35,25 +35,25 @@ class SpaceWatch:
     def since_refusal_s(self) -> float:
         """Returns the time since one of the disks last refused a write, or infinity. No disk I/O."""
         if (refused := LOG.refusals()) != self._known:
-            disks = {disk for device in self._devices for disk in _disks(SYS_BLOCK / kernel_name(device))}
+            disks = {disk.name for device in self._devices for disk in disks_below(device)}
             times = [at_s for disk, at_s in refused.items() - self._known.items() if disk in disks]
             self._known, self._refused_s = refused, max([self._refused_s, *times])
         return time.monotonic() - self._refused_s
 
     def full_pool(self) -> str | None:
         """Returns the name of a full dm-thin pool of this host below the devices. Such a pool logs no refusals."""
-        below = {disk for device in self._devices for disk in _disks(SYS_BLOCK / kernel_name(device))}
-        for name in sorted(path.read_text().strip() for disk in below for path in (SYS_BLOCK / disk).glob("dm/name")):
+        below = {disk for device in self._devices for disk in disks_below(device)}
+        for name in sorted(path.read_text().strip() for disk in below for path in disk.glob("dm/name")):
             *_, status = _dm.status(name) or ("",)
             if _FULL_POOL.match(status):
                 return name
         return None
 
 
-def _disks(device: Path) -> Iterator[str]:
-    """Yields the whole disk of the device, and those of all devices below it."""
+def disks_below(device: str) -> Iterator[Path]:
+    """Yields the directory in sysfs of the device's whole disk, and those of all devices below it."""
     with contextlib.suppress(OSError):  # The device was removed meanwhile.
-        device = device.resolve()
-        yield device.parent.name if (device / "partition").exists() else device.name
-        for lower in (device / "slaves").glob("*"):
-            yield from _disks(lower)
+        found = (SYS_BLOCK / kernel_name(device)).resolve()
+        yield (disk := found.parent if (found / "partition").exists() else found)
+        for lower in (disk / "slaves").glob("*"):
+            yield from disks_below(str(lower))
