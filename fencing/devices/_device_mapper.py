@@ -8,6 +8,7 @@ from pathlib import Path
 
 from fencing.errors import is_shortage
 from fs.shared import _dm
+from fs.shared._libc import Descriptor
 
 SYS_BLOCK = Path("/sys/class/block")
 _MULTIPATH = "mpath-"
@@ -20,12 +21,9 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 def read_attribute(name: str, path: str) -> str:
     """As `attribute`, but raises OSError. In 3 system calls, where `Path.read_text` makes 12: every look at a disk
     reads a dozen of them."""
-    descriptor = os.open(f"{SYS_BLOCK}/{name}/{path}", os.O_RDONLY)
-    try:
+    with Descriptor(os.open(f"{SYS_BLOCK}/{name}/{path}", os.O_RDONLY)) as descriptor:
         # a device may answer with any bytes
         return " ".join(os.read(descriptor, _PAGE_BYTES).decode(errors="backslashreplace").split())
-    finally:
-        os.close(descriptor)
 
 
 def attribute(name: str, path: str) -> str:

@@ -14,6 +14,7 @@ import pyudev
 
 from fencing.devices import nvme
 from fencing.devices._nvme import Passthrough
+from fs.shared._libc import try_read_text
 
 SYSFS = Path("/sys")
 ALL_NAMESPACES = 0xFFFFFFFF
@@ -42,10 +43,7 @@ def controllers(device: str, sysfs: Path = SYSFS) -> list[str]:
 
 def controller_state(controller: str, sysfs: Path = SYSFS) -> str:
     """In the kernel's words: "live", "connecting", ..., "" if it is gone."""
-    try:
-        return (sysfs / "class/nvme" / controller / "state").read_text().strip()
-    except OSError:
-        return ""
+    return try_read_text(sysfs / "class/nvme" / controller / "state").strip()
 
 
 def read_notifications(controller: str) -> Iterator[str]:

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from fs.shared._atomic_file import flush_directory
-from fs.shared._libc import exchange
+from fs.shared._libc import Descriptor, exchange
 
 BLOCK_BYTES = 4096
 _NOTHING_TO_EXCHANGE = (errno.ENOENT, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
@@ -77,14 +77,11 @@ def _locked_spare(path: Path, mode: int) -> Iterator[int]:
         path.parent.mkdir(parents=True, exist_ok=True)
         flush_directory(path.parent.parent)
     while True:
-        spare = os.open(_spare_of(path), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, mode)
-        try:
+        with Descriptor(os.open(_spare_of(path), os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, mode)) as spare:
             fcntl.flock(spare, fcntl.LOCK_EX)
             if _has_name(spare, _spare_of(path)):  # The writer that held the lock may have published it.
                 yield spare
                 return
-        finally:
-            os.close(spare)
 
 
 def _has_name(descriptor: int, path: Path) -> bool:

@@ -14,9 +14,11 @@ import subprocess
 import sys
 import threading
 
+from fs.shared._libc import Descriptor
 from nodewatch._host import enable_realtime
 
 _BLOCK_BYTES = 4096
+_DIRECT = os.O_RDONLY | os.O_DIRECT
 _PACKET_BYTES = 4096
 _GOOD, _FAILED = b"+", b"-"
 _STACK_BYTES = 256 << 10
@@ -55,12 +57,8 @@ class DiskReader:
 
 def _read(link: socket.socket, device: bytes) -> None:
     result = _FAILED
-    with contextlib.suppress(OSError), mmap.mmap(-1, _BLOCK_BYTES) as block:
-        fd = os.open(device, os.O_RDONLY | os.O_DIRECT)
-        try:
-            result = _GOOD if os.preadv(fd, [block], 0) == _BLOCK_BYTES else _FAILED
-        finally:
-            os.close(fd)
+    with contextlib.suppress(OSError), mmap.mmap(-1, _BLOCK_BYTES) as block, Descriptor(os.open(device, _DIRECT)) as fd:
+        result = _GOOD if os.preadv(fd, [block], 0) == _BLOCK_BYTES else _FAILED
     with contextlib.suppress(OSError):  # Node watch has ended.
         link.send(result + device)
 

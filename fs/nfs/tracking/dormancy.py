@@ -49,6 +49,8 @@ class NfsdPort(Protocol):
 
     def now_s(self) -> float: ...
 
+    def lease_s(self) -> int: ...
+
     def clients(self) -> Collection[ClientInfo]:
         """Lists all present clients. Their `status` and `silent_s` may be old."""
 

@@ -13,21 +13,16 @@ Sources: `nfsd4_open_confirm` in Linux fs/nfsd/nfs4state.c, and `nfsd4_cld_remov
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Protocol
 
 from fs.nfs.tracking.dormancy import AUDIT_S, LOOK_S, NfsdPort
 
 _HEARD_S = 1
 
 
-class LeasePort(NfsdPort, Protocol):
-    def lease_s(self) -> int: ...
-
-
 class Sessionless:
     """The NFSv4.0 clients of one server."""
 
-    def __init__(self, nfsd: LeasePort) -> None:
+    def __init__(self, nfsd: NfsdPort) -> None:
         self._nfsd = nfsd
         self._renewed_s: dict[bytes, float] = {}
         """Clients that have left lapse only with their lease, because a stopping nfsd drops them all."""

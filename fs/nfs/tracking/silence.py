@@ -21,8 +21,8 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import NamedTuple, Protocol
 
+from fs.nfs.tracking.dormancy import NfsdPort
 from fs.nfs.tracking.entries import ClientInfo, Holding
-from fs.nfs.tracking.sessionless import LeasePort
 from fs.nfs.v3.wire.rpc import RpcCall, numbers, record
 
 PATIENCE_S = 90
@@ -37,7 +37,7 @@ _REST_S = 0.5
 _NFS, _COMPOUND, _MINOR_VERSION, _DESTROY_CLIENTID = 100003, 1, 1, 57
 
 
-class RenewalPort(LeasePort, Protocol):
+class RenewalPort(NfsdPort, Protocol):
     def renew(self, clients: Collection[ClientInfo]) -> None:
         """Does not wait for nfsd."""
 
@@ -57,7 +57,7 @@ class Renewed(NamedTuple):
 
 
 class SilentClients:
-    """It is nfsd as the other rules see it (`LeasePort`), with the true silence of each client."""
+    """It is nfsd as the other rules see it (`NfsdPort`), with the true silence of each client."""
 
     def __init__(self, nfsd: RenewalPort) -> None:
         self._nfsd = nfsd
