@@ -81,7 +81,7 @@ class VolumeProcess:
         self._searched = False
 
     def pid(self) -> int | None:
-        """Whoever started it. /proc is searched once, since only we start another."""
+        """An earlier hactld may have started it. /proc is searched once, since only this object starts another."""
         if self._child is not None and self._child.poll() is None:
             return self._child.pid
         self._child = None
