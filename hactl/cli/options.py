@@ -16,7 +16,6 @@ from hactl.cli.client import Exit, fail, harmless
 from hactl.config.notation import duration_s, size_bytes
 from hactl.errors import HaError
 from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus
 
 _SECRET_BYTES_MAX = 16_384
 
@@ -243,6 +242,8 @@ class Named(click.ParamType):  # type: ignore[type-arg]
         self.name = name
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
+        from hactl.protocol.status import GetStatus
+
         try:
             state = call(GetStatus(), 2.0)
         except HaError:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
-import click
-
 from hactl.cli.client import harmless
+from hactl.cli.output import show as show
 from hactl.cli.show.problems import elsewhere, line
 from hactl.problems.incidents import Incident, Symptom, incidents
 from hactl.protocol.codec import encode
@@ -26,10 +24,6 @@ if TYPE_CHECKING:
         VolumeStatus,
         WitnessStatus,
     )
-
-
-def show(value: object, text: str, json_wanted: bool) -> None:
-    click.echo(json.dumps(encode(value), indent=2) if json_wanted else harmless(text))
 
 
 def table(keys: str, rows: Iterable[object]) -> str:

@@ -29,7 +29,7 @@ def stream(request: DaemonRequest[R], timeout_s: float | None = None) -> Iterato
     return map(request.parse_reply, exchange(request.VERB, request.to_args(), timeout_s))
 
 
-def exchange(verb: str, args: Mapping[str, str], timeout_s: float | None) -> Iterator[object]:
+def exchange(verb: str, args: Mapping[str, str], timeout_s: float | None) -> Iterator[Any]:
     """Yields the JSON of each reply."""
     try:
         with socket.socket(socket.AF_UNIX) as sock:

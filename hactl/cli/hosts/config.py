@@ -10,9 +10,9 @@ from typing import Any
 
 import click
 
-from hactl.cli import render
 from hactl.cli.client import CommandGroup
 from hactl.cli.options import config_option, json_option
+from hactl.cli.output import show
 from hactl.config.settings import read_cluster, read_text
 from nodewatch.config.rules import SECTIONS, heading, read_table
 from nodewatch.config.text import tables
@@ -49,7 +49,7 @@ def config_show(config: Path, json_wanted: bool) -> None:
         if shown != (shown := (row.section, row.index)):
             lines += ["", heading(row.section)]
         lines.append(f"{row.key} = {_toml(row.value)}{'  # default' if row.default else ''}")
-    render.show(rows, "\n".join(lines[1:]), json_wanted)
+    show(rows, "\n".join(lines[1:]), json_wanted)
 
 
 def _rows(section: str, written: Any) -> Iterator[SettingRow]:

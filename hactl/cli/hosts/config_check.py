@@ -9,14 +9,13 @@ from pathlib import Path
 
 import click
 
-from hactl.cli import render
 from hactl.cli.client import Exit
 from hactl.cli.options import json_option
+from hactl.cli.output import show
 from hactl.config import review
 from hactl.config.settings import Paths, read_cluster
 from hactl.errors import HaError
-from hactl.protocol.client import call
-from hactl.protocol.status import GetStatus
+from hactl.protocol.client import exchange
 from nodewatch._key_file import read_keys
 from nodewatch.config.cluster import ClusterConfig, StartError
 
@@ -41,12 +40,12 @@ def config_check(file: Path, json_wanted: bool) -> None:
     """
     cluster = read_cluster(file)
     problems, notes, digest = [*review.mistakes(cluster), *_key_problem(cluster)], cluster.warnings(), cluster.digest()
-    with suppress(HaError):
-        if call(GetStatus(), 2.0).config.digest != digest.hex():
+    with suppress(HaError):  # The types of the status are slow to import, and only one field is needed.
+        if any(status["config"]["digest"] != digest.hex() for status in exchange("status", {}, 2.0)):
             notes.append("it differs from the running configuration in a setting that must match on all nodes")
     lines = [*(f"problem: {text}" for text in problems), *(f"note: {text}" for text in notes)]
     verdict = ConfigVerdict(problems=tuple(problems), notes=tuple(notes), digest=digest.hex())
-    render.show(verdict, "\n".join(lines if problems else [*lines, f"{file} is valid."]), json_wanted)
+    show(verdict, "\n".join(lines if problems else [*lines, f"{file} is valid."]), json_wanted)
     if problems:
         raise SystemExit(int(Exit.DEGRADED))
 

@@ -93,6 +93,15 @@ def test_init_stores_a_witness_as_the_kernel_writes_it(tmp_path):
     assert run("config", "check", str(tmp_path / "hactl.toml")).exit_code == 0
 
 
+def test_config_check_compares_the_file_with_the_running_configuration(tmp_path, daemon):
+    run(*INIT, "--dir", str(tmp_path))
+    check = ("config", "check", str(tmp_path / "hactl.toml"))
+    digest = json.loads(run(*check, "--json").stdout)["digest"]
+    for running, differs in ((digest, False), ("00", True)):
+        daemon["status"] = {"ok": True, "result": {"config": {"digest": running}}}
+        assert ("differs from the running configuration" in run(*check).stdout) is differs
+
+
 @pytest.mark.parametrize("extra", ["--witness mpathzz", "--node N2=3,192.0.2.13", "--node n3=²,192.0.2.13"])
 def test_init_refuses_what_could_not_work(tmp_path, extra):
     result = run(*INIT, *extra.split(), "--dir", str(tmp_path))

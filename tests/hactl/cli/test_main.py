@@ -40,6 +40,7 @@ def test_commands_that_only_read_do_not_import_what_the_others_need() -> None:
     loaded = imported_by(load, *READING.split(","))
     assert "hactl.cli.volume.show" in loaded and not COSTLY & loaded
     assert not {"logging", "zoneinfo", "fs.model"} & imported_by(load, "timing", "config show", "config check")
+    assert "hactl.protocol.status" not in imported_by(load, "config show", "config check")  # The parser takes its time.
 
 
 @pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs lazy imports")
