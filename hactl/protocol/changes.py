@@ -55,35 +55,6 @@ class Grow:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ChangeLuns:
-    """Adds the LUNs with the WWIDs `joins`. With `leaves`, they replace that LUN, which may be part of a mirror."""
-
-    volume: str
-    joins: tuple[str, ...]
-    leaves: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AddLeg:
-    """Turns a volume on one LUN into a mirror, with the leg in `joins` and a mirror witness."""
-
-    volume: str
-    joins: tuple[str, ...]
-    witness: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RemoveLeg:
-    """Turns a mirror into a volume on its other leg."""
-
-    volume: str
-    leaves: str
-
-
-LunRequest = ChangeLuns | AddLeg | RemoveLeg
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class LunEdit(FromAnyRelease):
     """The WWIDs that join and leave a volume. `witness` is given when the volume becomes a mirror."""
 
@@ -98,12 +69,15 @@ class LunEdit(FromAnyRelease):
     def holds_for(self, wwids: Collection[str]) -> bool:
         return set(self.new) <= set(wwids) and self.leaves not in wwids
 
-    def request(self, volume: str) -> LunRequest:
-        if self.witness:
-            return AddLeg(volume=volume, joins=self.joins, witness=self.witness)
-        if self.joins:
-            return ChangeLuns(volume=volume, joins=self.joins, leaves=self.leaves)
-        return RemoveLeg(volume=volume, leaves=self.leaves)
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeLuns(LunEdit):
+    """Adds the LUNs in `joins`. With `leaves`, they replace that LUN, which may be part of a mirror.
+
+    With `witness`, it turns a volume on one LUN into a mirror, with the leg in `joins`. With only `leaves`, it turns a
+    mirror into a volume on its other leg."""
+
+    volume: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,9 +141,7 @@ class CompareLegs:
 
 
 LegRepair = RetryLeg | ZeroBlocks
-ChangeRequest = (
-    ChangeSettings | Grow | ChangeLuns | AddLeg | RemoveLeg | TuneMirror | CancelChange | CompareLegs | LegRepair
-)
+ChangeRequest = ChangeSettings | Grow | ChangeLuns | TuneMirror | CancelChange | CompareLegs | LegRepair
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,9 +198,7 @@ class VolumeChange(ChangeSettings, FromAnyRelease):
         kinds: list[tuple[object, type[ChangeRequest]]] = [
             (self.cancel, CancelChange),
             (self.compare, CompareLegs),
-            (self.witness, AddLeg),
-            (self.joins, ChangeLuns),
-            (self.leaves, RemoveLeg),
+            (self.witness or self.joins or self.leaves, ChangeLuns),
             (self.retry, RetryLeg),
             (self.zero, ZeroBlocks),
             (self.sites or self.copy_mb_s or (self.leg_deadline_s, self.compare_days) != (None, None), TuneMirror),

@@ -44,7 +44,7 @@ async def change(
                 await _change_settings(volume, request, note_move)
             case changes.Grow():
                 result = await _grow(volume, request)
-            case changes.ChangeLuns() | changes.AddLeg() | changes.RemoveLeg():
+            case changes.ChangeLuns():
                 await _change_luns(volume, request)
             case changes.TuneMirror():
                 await volume.changes.update_label(partial(change_rules.tuned, request))
@@ -183,8 +183,8 @@ async def _refuse_growth_with_errors(volume: LocalVolume) -> None:
         )
 
 
-async def _change_luns(volume: LocalVolume, request: changes.LunRequest) -> None:
-    if isinstance(request, changes.ChangeLuns) and not request.leaves and volume.label.stack == "lvm":
+async def _change_luns(volume: LocalVolume, request: changes.ChangeLuns) -> None:
+    if request.joins and not request.witness and not request.leaves and volume.label.stack == "lvm":
         await _refuse_growth_with_errors(volume)
     if label := await volume.changes.begin(request):
         volume.relabel(label)

@@ -26,7 +26,7 @@ from hactl.config.storage_orders import StorageOrder, ordered_moves, pending_ord
 from hactl.errors import HaError
 from hactl.feature import Feature
 from hactl.node import Node
-from hactl.protocol.changes import LunEdit, VolumeChange
+from hactl.protocol.changes import ChangeLuns, LunEdit, VolumeChange
 from hactl.protocol.codec import SAME_VERSION, convert
 from hactl.protocol.handling import handler
 from hactl.protocol.luns import ChangeProgress, CheckedLuns, CheckLuns, GetChange
@@ -164,7 +164,7 @@ class ChangeDriver(Feature):
                 await self.errands.test_luns(untested, label.risk)
             serial = self.node.directives[storage_of(label.volume_uuid)].serial
             if volume.served and (serial, volume.epoch) == (reported.serial, reported.epoch):
-                await admin.change(volume, order.edit.request(label.volume))
+                await admin.change(volume, convert(ChangeLuns, order.edit, volume=label.volume))
         except (HaError, OSError) as error:
             _log.warning("volume=%s the change of its LUNs cannot begin: %s", label.volume, error)
             self._refusals[label.volume_uuid] = replace(reported, refusal=str(error) or repr(error))

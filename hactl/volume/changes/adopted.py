@@ -7,12 +7,12 @@ from typing import NoReturn
 
 from fencing.label import Label
 from hactl.errors import RequestRefused
-from hactl.protocol.changes import LunEdit, LunRequest
+from hactl.protocol.changes import LunEdit
 from hactl.volume.changes.interface import LunChanges
 
 
 class AdoptedChanges(LunChanges):
-    async def begin(self, request: LunRequest) -> NoReturn:
+    async def begin(self, request: LunEdit) -> NoReturn:
         raise RequestRefused(self.growth_blocker(self.storage.luns.label))
 
     def require_possible(self, label: Label, edit: LunEdit) -> NoReturn:

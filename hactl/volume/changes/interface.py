@@ -22,7 +22,7 @@ from fs.errors import FsError
 from hactl.background import in_pool
 from hactl.config.local_disks import is_local
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.changes import Cancelled, Compared, LegRepair, LunEdit, LunLayout, LunRequest
+from hactl.protocol.changes import Cancelled, Compared, LegRepair, LunEdit, LunLayout
 from hactl.volume.steps.executor import Executor
 from hactl.volume.storage.fenced_disk import HandleLost
 from hactl.volume.storage.interface import VolumeStorage
@@ -47,7 +47,7 @@ class LunChanges(ABC):
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @abstractmethod
-    async def begin(self, request: LunRequest) -> Label | None:
+    async def begin(self, request: LunEdit) -> Label | None:
         """Writes to the label which LUNs join or leave. Returns the label, unless the volume keeps its present one
         until the next scan."""
 

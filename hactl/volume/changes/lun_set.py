@@ -20,7 +20,7 @@ from fs.mount._file_system import Assembly
 from fs.stack import KINDS, Stack
 from hactl.background import in_pool
 from hactl.errors import RequestRefused
-from hactl.protocol.changes import AddLeg, LunEdit, LunRequest, RemoveLeg
+from hactl.protocol.changes import LunEdit
 from hactl.volume.changes.interface import size_if_empty
 from hactl.volume.changes.mirror import LegChanges
 from hactl.volume.storage.fenced_disk import HandleLost
@@ -32,10 +32,10 @@ LUN_BYTES_MIN = 20 * MIB
 class LunSetChanges(LegChanges):
     """The devices of an owner never change. A LUN joins or leaves when the next owner takes the volume."""
 
-    async def begin(self, request: LunRequest) -> Label | None:
-        if isinstance(request, AddLeg):
+    async def begin(self, request: LunEdit) -> Label | None:
+        if request.witness:
             return await self._change_legs(request.joins, witness=request.witness)
-        if isinstance(request, RemoveLeg):  # The command is repeated after the volume has stopped being a mirror.
+        if not request.joins:  # The command is repeated after the volume has stopped being a mirror.
             return await self.executor.on_disk(lambda: self.storage.disk.update(lambda label: label, copies=1))
         await self._change_luns(request.joins, request.leaves)
         return None

@@ -15,7 +15,7 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, WITNESS, MirrorMember
 from hactl.background import in_pool
 from hactl.errors import HaError, RequestRefused
-from hactl.protocol.changes import AddLeg, ChangeLuns, Compared, LegRepair, LunEdit, LunRequest, ZeroBlocks
+from hactl.protocol.changes import Compared, LegRepair, LunEdit, ZeroBlocks
 from hactl.volume.changes.interface import LunChanges, size_if_empty
 from hactl.volume.storage.mirror import change_rules
 from hactl.volume.storage.mirror.disk import MirrorStorage
@@ -81,10 +81,10 @@ class MirrorChanges(LegChanges):
     storage: MirrorStorage
     _extended: object = None
 
-    async def begin(self, request: LunRequest) -> Label:
-        if isinstance(request, AddLeg):
+    async def begin(self, request: LunEdit) -> Label:
+        if request.witness:
             return await self._change_legs(request.joins, witness=request.witness)
-        return await self._change_legs(request.joins if isinstance(request, ChangeLuns) else (), old=request.leaves)
+        return await self._change_legs(request.joins, old=request.leaves)
 
     async def grow_luns(self) -> Label:
         """The label gets the new size first. The keeper then extends the mirror to that size."""

@@ -10,14 +10,12 @@ import pytest
 from fencing.settings import ServingSettings, SettingChanges
 from fs.shared.decode import structure
 from hactl.protocol.changes import (
-    AddLeg,
     CancelChange,
     ChangeLuns,
     ChangeRequest,
     ChangeSettings,
     CompareLegs,
     Grow,
-    RemoveLeg,
     TuneMirror,
     VolumeChange,
     to_json,
@@ -26,9 +24,9 @@ from hactl.protocol.changes import (
 ON_THE_SOCKET = [
     (ChangeSettings(volume="v1", nodes=("n1",), grace_s=9), '"grace_s": 9, "nodes": ["n1"], "force": false'),
     (Grow(volume="v1", snapshot_percent=0), '"grow": true, "snapshot_percent": 0'),
-    (ChangeLuns(volume="v1", joins=("b",), leaves="a"), '"joins": ["b"], "leaves": "a"'),
-    (AddLeg(volume="v1", joins=("b",), witness="w"), '"joins": ["b"], "witness": "w"'),
-    (RemoveLeg(volume="v1", leaves="a"), '"leaves": "a"'),
+    (ChangeLuns(volume="v1", joins=("b",), leaves="a"), '"joins": ["b"], "witness": "", "leaves": "a"'),
+    (ChangeLuns(volume="v1", joins=("b",), witness="w"), '"joins": ["b"], "witness": "w", "leaves": ""'),
+    (ChangeLuns(volume="v1", leaves="a"), '"joins": [], "witness": "", "leaves": "a"'),
     (TuneMirror(volume="v1", sites={"a": "east"}), '"sites": {"a": "east"}, "copy_mb_s": 0'),
     (CancelChange(volume="v1"), '"cancel": true'),
     (CompareLegs(volume="v1", compare="start"), '"compare": "start"'),

@@ -527,8 +527,8 @@ def test_the_grace_period_covers_the_old_lease_until_one_has_ended(site: Site, i
     [
         changes.Grow(volume="v1"),
         changes.ChangeLuns(volume="v1", joins=("b",), leaves="a"),
-        changes.AddLeg(volume="v1", joins=("b",), witness="w"),
-        changes.RemoveLeg(volume="v1", leaves="a"),
+        changes.ChangeLuns(volume="v1", joins=("b",), witness="w"),
+        changes.ChangeLuns(volume="v1", leaves="a"),
     ],
 )
 def test_the_luns_of_an_adopted_volume_cannot_change(site: Site, change: changes.ChangeRequest) -> None:

@@ -34,7 +34,7 @@ SIZE = 1 << 30
 SINGLE = replace(label_for("a"), sizes=(SIZE,))
 STATES = {"a": COMPLETE, "b": COMPLETE, "w": WITNESS}
 MIRROR = members.with_members(SINGLE, {wwid: MirrorMember(SIZE, state) for wwid, state in STATES.items()}, data_bytes=9)
-ADD_LEG = changes.AddLeg(volume="v1", joins=("b",), witness="w")
+ADD_LEG = changes.ChangeLuns(volume="v1", joins=("b",), witness="w")
 REPLACE_LEG = changes.ChangeLuns(volume="v1", joins=("c",), leaves="b")
 CANCEL = changes.CancelChange(volume="v1")
 
@@ -107,7 +107,7 @@ def test_a_mirror_replaces_a_leg_without_a_move_and_releases_it_after_a_cancella
 
 
 def test_a_removed_leg_takes_the_witness_along_and_the_command_can_be_repeated() -> None:
-    remove = changes.RemoveLeg(volume="v1", leaves="b")
+    remove = changes.ChangeLuns(volume="v1", leaves="b")
     assert owned(MIRROR, remove, remove)[0].label.leaving == ("b", "w")
     assert owned(SINGLE, remove)[0].label == SINGLE
 
