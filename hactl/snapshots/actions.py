@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from fencing.label import ADOPTED
 from fs.errors import FsError
@@ -18,30 +18,8 @@ from hactl.volume.admin import as_ha_error
 from hactl.volume.local import LocalVolume
 from hactl.volume.upkeep.step import step
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotMade:
-    name: str
-    removed: tuple[str, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotRemoved:
-    left: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotMounted:
-    name: str
-    path: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotList:
-    snapshots: tuple[SnapshotRow, ...]
-
-
-SnapshotResult = SnapshotMade | SnapshotRemoved | SnapshotMounted | SnapshotList | None
+SnapshotResult = dict[str, object] | None
+"""The fields of `SnapshotReply` that belong to the verb. A removal tells how many snapshots are `left`."""
 
 
 async def snapshot(volume: LocalVolume, request: ManageSnapshots) -> SnapshotResult:
@@ -60,7 +38,7 @@ async def snapshot(volume: LocalVolume, request: ManageSnapshots) -> SnapshotRes
                 raise volume.node.not_served(request.volume)
         new = snapshots.name_at(volume.node.clock.unix_ms() / 1000)
         result = await executor.on_snapshots(lambda own: _on_snapshots(request, own, new))
-        if isinstance(result, SnapshotRemoved) and not result.left:
+        if result == {"left": 0}:
             await _note_snapshots(volume, False)
     return result
 
@@ -89,11 +67,11 @@ def _on_snapshots(request: ManageSnapshots, own: Snapshots, new: str) -> Snapsho
     match request.verb:
         case "create":
             name, removed = own.make(new, request.keep, spare=request.spare)
-            return SnapshotMade(name=name, removed=removed)
+            return {"name": name, "removed": removed}
         case "remove":
-            return SnapshotRemoved(left=own.remove(request.name))
+            return {"left": own.remove(request.name)}
         case "mount":
-            return SnapshotMounted(name=own.mount(request.name), path=str(own.path))
+            return {"name": own.mount(request.name), "path": str(own.path)}
         case "unmount":
             own.unmount()
         case "hold" | "release":
@@ -101,7 +79,7 @@ def _on_snapshots(request: ManageSnapshots, own: Snapshots, new: str) -> Snapsho
         case "list" | "measure":
             mounted = own.mounted()
             rows = (convert(SnapshotRow, each, mounted=each.name == mounted) for each in own.listed())
-            return SnapshotList(snapshots=tuple(rows))
+            return {"snapshots": tuple(rows)}
         case _:
             raise RequestRefused(f"this release does not support the snapshot action {request.verb!r}")
     return None
