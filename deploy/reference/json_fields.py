@@ -16,11 +16,7 @@ from deploy.reference.text import document, load, require_described, table, wrap
 from fencing.preflight.promises import Finding, Verdict
 from fencing.settings import ServingSettings
 from hactl.cli.changes import JSON_HELP, ChangeResult
-from hactl.cli.hosts.doctor import SharedDiskRow
 from hactl.cli.show.problems import StatusSummary
-from hactl.doctor.reach import FloatingIpRow
-from hactl.doctor.rules import HostFinding
-from hactl.local_disks.commands.paths import StoragePathRow
 from hactl.protocol.history import HistoryEntry, TimedStep
 from hactl.protocol.placement import Succession
 from hactl.protocol.status import WatchedStatus
@@ -35,17 +31,6 @@ ADDED_FIELDS: Mapping[type, Mapping[str, Any]] = {
     WatchedStatus: {"summary": StatusSummary},
 }
 """Fields that a command adds to the dataclass before it prints it."""
-
-
-@dataclass
-class DoctorReport:
-    """`hactl doctor` builds this object as a dictionary."""
-
-    schema: int
-    findings: Sequence[HostFinding]
-    disks: Sequence[SharedDiskRow]
-    floating_ips: Sequence[FloatingIpRow]
-    storage_paths: Sequence[StoragePathRow]
 
 
 @dataclass

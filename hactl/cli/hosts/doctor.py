@@ -44,6 +44,15 @@ class SharedDiskRow:
     """The device file on each node that sees the disk."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DoctorReport:
+    schema: int = 1
+    findings: Sequence[HostFinding]
+    disks: Sequence[SharedDiskRow]
+    floating_ips: Sequence[FloatingIpRow]
+    storage_paths: Sequence[paths.StoragePathRow]
+
+
 @click.command()
 @click.option("--local", is_flag=True, help="Check only this host. This works without a cluster.")
 @json_option
@@ -99,13 +108,7 @@ def doctor(local: bool, json_wanted: bool) -> None:
         )
         for wwid, seen in shared_disks(hosts).items()
     ]
-    report = {
-        "schema": 1,
-        "findings": found,
-        "disks": disks,
-        "floating_ips": floating_ips,
-        "storage_paths": storage_paths,
-    }
+    report = DoctorReport(findings=found, disks=disks, floating_ips=floating_ips, storage_paths=storage_paths)
     render.show(report, _text(found, disks, floating_ips, storage_paths, len(hosts)), json_wanted)
     if any(each.weight is not Weight.NOTE for each in found):
         raise SystemExit(int(Exit.DEGRADED))
