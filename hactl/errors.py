@@ -33,7 +33,6 @@ class RefusalCode(StrEnum):
     """The request rests on exports that another command has changed."""
     ALREADY_THERE = "already-there"
     """The volume is already assigned to the target of the move."""
-    """A running node does not support the request."""
 
 
 class HaError(Exception):

@@ -19,19 +19,14 @@ def node_status(view: View, row: MemberStatus, volumes: Sequence[VolumeStatus], 
     name, node = row.name, view.nodes[row.name]
     own = dict(enumerate(link.address for link in view.nodes[view.me].links))
     links = (convert(LinkDetail, link, link=at + 1, from_=own.get(at, "")) for at, link in enumerate(node.links))
-    return NodeDetail(
+    return convert(
+        NodeDetail,
+        node,
+        schema=1,
         name=name,
         number=row.number,
         seen_from=view.me,
         seen_ms_ago=seen_ms_ago,
-        state=node.state,
-        why=node.why,
-        generation=node.generation,
-        daemon=node.daemon,
-        heard_ms_ago=node.heard_ms_ago,
-        rtt_ms=node.rtt_ms,
-        probe=node.probe,
-        reachable_from=node.reachable_from,
         links=tuple(links),
         revoke=convert(RevocationDetail, node, seen_by_leader=view.role == "leader"),
         votes_only=row.votes_only,

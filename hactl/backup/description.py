@@ -22,6 +22,7 @@ from hactl.backup.progress import SRV
 from hactl.backup.quotas import QuotaTable, read_quotas
 from hactl.errors import HaError
 from hactl.protocol.client import call
+from hactl.protocol.codec import convert
 from hactl.protocol.status import GetStatus, VolumeStatus
 
 DESCRIPTION_NAME = ".hactl-description"
@@ -54,20 +55,13 @@ class SavedSettings:
     @classmethod
     def of(cls, volume: VolumeStatus, fstype: str) -> SavedSettings:
         exports = "\n".join(map(syntax.line_of, syntax.table_of(volume.clients, volume.exports).exports))
-        return cls(
+        return convert(
+            cls,
+            volume,
             fstype=fstype,
             address=volume.address.partition(",")[0],
             exports=exports,
-            lease_s=volume.lease_s,
-            grace_s=volume.grace_s,
-            weight=volume.weight,
-            threads=volume.threads,
             nfs_versions=volume.nfs_versions or DEFAULT_VERSIONS,
-            mount_options=volume.mount_options,
-            keep_dormancy=volume.keep_dormancy,
-            snapshot_schedule=volume.snapshot_schedule,
-            protect_days=volume.protect_days,
-            adaptive_protection=volume.adaptive_protection,
         )
 
 

@@ -19,7 +19,7 @@ from hactl.backup.requests import RESTIC
 from hactl.backup.retention import Retention
 from hactl.config import secrets
 from hactl.config.directives import DirectiveValue
-from hactl.errors import CommandFailed, Exit
+from hactl.errors import HaError
 
 DAY_S = 86_400
 KEEP_MAX = 64
@@ -41,11 +41,10 @@ _ASSIGNMENT = re.compile(r"""(?:export\s+)?([A-Z_a-z]\w*)\s*=\s*((?:'[^']*'|"[^"
 _SECRET_NAME = re.compile(r"PASS|SECRET|TOKEN|KEY|SAS")
 
 
-class InvalidBackup(CommandFailed):
+class InvalidBackup(HaError):
     """The text never contains a secret."""
 
-    def __init__(self, text: str) -> None:
-        super().__init__(text, Exit.USAGE)
+    code = 2
 
 
 class SshHost(NamedTuple):

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from fs.shared.decode import structure
 from hactl.config.directives import DirectiveValue
 from hactl.config.secrets import is_plain_http
-from hactl.errors import CommandFailed, Exit
+from hactl.errors import HaError
 from hactl.notify.requests import HEARTBEAT, MAIL, WEBHOOK
 
 STARTTLS, IMPLICIT, NO_TLS = "starttls", "implicit", "none"
@@ -20,11 +20,10 @@ _ADDRESS = re.compile(r"\w[\w.+=%'-]*(@\w[\w-]*(\.\w[\w-]*)*)?", re.ASCII)
 _SERVER = re.compile(r"(?:(\w[\w.-]*)|\[([0-9a-fA-F:.]+)\])(?::([0-9]{1,5}))?", re.ASCII)
 
 
-class InvalidNotifySettings(CommandFailed):
+class InvalidNotifySettings(HaError):
     """The text never contains a secret."""
 
-    def __init__(self, text: str) -> None:
-        super().__init__(text, Exit.USAGE)
+    code = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
