@@ -2,11 +2,11 @@
 
 Every node follows all problems, so that any of them can take over the reporting without a new delay.
 
-- A problem is due after `EARLY_S`, once no further symptom has appeared for `SETTLE_S`, and after `LATE_S` in any case.
-  The message covers all problems of that moment, which together are one event.
-- While an event is open, only `LATE_S` applies. The brief symptoms of its recovery thus send nothing.
-- A node without quorum sends nothing for `LATE_S`. If it was only briefly cut off, the others report that.
-- A problem that keeps returning is due when its appearances add up to `EARLY_S`.
+- A problem is due after `REPORT_AFTER_S`, once no further symptom has appeared for `SETTLE_S`, and after
+  `REPORT_AT_LATEST_S` in any case. The message covers all problems of that moment, which together are one event.
+- While an event is open, only `REPORT_AT_LATEST_S` applies. The brief symptoms of its recovery thus send nothing.
+- A node without quorum sends nothing for `REPORT_AT_LATEST_S`. If it was only briefly cut off, the others report that.
+- A problem that keeps returning is due when its appearances add up to `REPORT_AFTER_S`.
 - After `NEGLECT_S`, any node makes a problem due. The reporter may have restarted, or may not see the problem.
 - An event is resolved when all its problems have been absent for `CLEAR_S`. If some of them last, the others are
   resolved after `RECENT_S`. Only time in which some node could have seen the problem counts (`evidence.py`).
@@ -27,7 +27,7 @@ from hactl.problems.kinds import kind_by_code
 from hactl.protocol.history import HistoryEntry
 
 LOOK_S = 2.0
-SETTLE_S, EARLY_S, LATE_S = 8, 20, 40
+SETTLE_S, REPORT_AFTER_S, REPORT_AT_LATEST_S = 8, 20, 40
 NEGLECT_S = 50
 CLEAR_S = 30
 RETURN_S = 4
@@ -101,11 +101,11 @@ class _Episode:
 
     @property
     def recurs(self) -> bool:
-        return bool(self.returns) and self.absent_s < EARLY_S
+        return bool(self.returns) and self.absent_s < REPORT_AFTER_S
 
     @property
     def flaps(self) -> bool:
-        return self.recurs and self.returns >= 2 and self.total_s >= EARLY_S
+        return self.recurs and self.returns >= 2 and self.total_s >= REPORT_AFTER_S
 
     @property
     def outlasts_its_order(self) -> bool:
@@ -145,18 +145,19 @@ class NotifyPolicy:
 
     def due(self, now: Overview, ledger: Ledger) -> News | None:
         """Call it after `observe`, with the same arguments."""
-        if not now.quorum and self._isolated_s < LATE_S:
+        if not now.quorum and self._isolated_s < REPORT_AT_LATEST_S:
             return None
         untold = {key: episode for key, episode in self._episodes.items() if key not in ledger.open}
         is_recent = bool(ledger.open) and abs(now.unix_s - ledger.sent_unix_s) < RECENT_S
         is_settled = not now.in_transit and all(episode.age_s >= SETTLE_S for episode in untold.values())
-        after_s = EARLY_S if is_settled and not ledger.open else LATE_S
+        after_s = REPORT_AFTER_S if is_settled and not ledger.open else REPORT_AT_LATEST_S
         lasts = any(episode.unplanned_s >= after_s for episode in untold.values())
         flaps = now.quorum and any(episode.flaps for episode in untold.values())
         overdue = any(episode.outlasts_its_order for episode in untold.values())
         failovers = tuple(entry for entry in now.failovers if entry.id in self._waited_s)
-        is_calm = all(episode.absent_s >= EARLY_S or not episode.total_s for episode in untold.values())
-        wait_s = RECENT_S if is_recent else LATE_S + CLEAR_S if self._absent_s else EARLY_S if is_calm else LATE_S
+        is_calm = all(episode.absent_s >= REPORT_AFTER_S or not episode.total_s for episode in untold.values())
+        usual_s = REPORT_AFTER_S if is_calm else REPORT_AT_LATEST_S
+        wait_s = RECENT_S if is_recent else REPORT_AT_LATEST_S + CLEAR_S if self._absent_s else usual_s
         wait_s = max(wait_s, _hold_s(map(_failover_key, failovers), now, ledger))
         failed_over = any(waited_s >= wait_s for waited_s in self._waited_s.values())
         begun = _owed(now, ledger)

@@ -389,7 +389,7 @@ async def test_the_cluster_requests_the_heartbeat_url_once_a_minute_while_it_has
         ("evidence.Coverage.includes", lambda self, seen: seen.observer not in self.silent, 4),
         ("evidence.Coverage.includes", lambda self, seen: seen.problem.volume not in self.unchecked, 33),
         ("policy.is_superseded", lambda problem, present: False, 9),
-        ("policy.LATE_S", 70, 5),
+        ("policy.REPORT_AT_LATEST_S", 70, 5),
         ("policy.NEGLECT_S", 7000, 36),
         ("driver.merged", lambda directives, since_unix_s: Ledger(since_unix_s=since_unix_s), 0),
     ],
