@@ -1,6 +1,6 @@
 """Builds this node's report, and decides when the other nodes get it.
 
-Clients wait for the processor time that a report takes. So no report is built after a step of a start that merely
+Clients wait for the CPU time that a report takes. So no report is built after a step of a start that merely
 follows the one before, none is sent early for such a step, and the volumes at rest are not described again.
 """
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from hactl.node import Node
 from hactl.protocol.phases import VolumePhase
+from hactl.reporter import Reporter
 
 from .kernel import SimVolumeService
 from .loop import pause
@@ -43,13 +43,13 @@ def test_a_planned_move_whose_service_thread_hangs_closes_the_gate(monkeypatch, 
 
 def test_the_steps_of_a_start_cause_no_reports_and_the_last_one_still_arrives(monkeypatch):
     with running() as cluster:
-        source, built, report = server(cluster), set(), Node._report
+        source, built, report = server(cluster), set(), Reporter.build
 
-        def note(node):
-            built.update(each.runtime.machine.phase for each in node.volumes.seen.values())
-            return report(node)
+        def note(reporter):
+            built.update(each.runtime.machine.phase for each in reporter._node.volumes.seen.values())
+            return report(reporter)
 
-        monkeypatch.setattr(Node, "_report", note)
+        monkeypatch.setattr(Reporter, "build", note)
         cluster.command("move", volume="v1", node="")
         run(cluster, 2000)
         [shown] = status_on(source).volumes
