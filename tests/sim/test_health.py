@@ -82,7 +82,9 @@ def test_nothing_moves_when_the_client_network_is_down_everywhere(cluster: Clust
     for host in cluster.hosts.values():
         host.kernel.connect(False)
     run(cluster, 12_000)
-    assert reported_everywhere(cluster, "n1, n2, n3: the interface to the client network is down")
+    others = ", ".join(host.name for host in cluster.hosts.values() if host is not primary)
+    down = "the interface to the client network is down"
+    assert reported_everywhere(cluster, f"v1: {primary.name}: {down}", f"v1: {others}: {down}")
     back_at = cluster.world.now
     for host in cluster.hosts.values():
         host.kernel.connect(True)
