@@ -164,6 +164,20 @@ class Usage:
     replay_ms: float | None = None
     """How long the replay of the journal would take after a crash at this moment."""
     used_bytes: int = 0
+    files: int = 0
+    """The number of inodes, used or free."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SpaceUse:
+    """What a directory or a user occupies. Of a hard and a soft limit, it has the lower one."""
+
+    used_bytes: int = 0
+    files: int = 0
+    limit_bytes: int | None = None
+    limit_files: int | None = None
+    complete: bool = True
+    """If not, some files are not counted yet, and the limits are not in effect."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,6 +19,7 @@ READING = (
     "hactl volume compare",
     "hactl volume show",
     "hactl volume snapshot list",
+    "hactl volume usage",
     "hactl witness show",
     "journalctl",
     "multipath -ll",

@@ -30,6 +30,7 @@ tests:
       - {eval_time: 5m, alertname: HactlMirrorLegsDiffer}
       - {eval_time: 5m, alertname: HactlWitnessLost}
       - {eval_time: 5m, alertname: HactlVolumeFull}
+      - {eval_time: 5m, alertname: HactlQuotaAlmostReached}
       - {eval_time: 5m, alertname: HactlFileSystemErrors}
       - {eval_time: 5m, alertname: HactlVolumeDown}
       - {eval_time: 5m, alertname: HactlNoBackup}
@@ -322,6 +323,28 @@ tests:
             exp_annotations:
               summary: "The file system of volume v2 has recorded errors"
               action: "Read the kernel log of the primary, and schedule `hactl volume check v2`."
+
+  - name: a quota that is almost reached, and a large volume with few inodes left
+    interval: 5s
+    input_series:
+      - {series: 'hactl_problem_since_seconds{code="quota-almost-reached", volume="v1", instance="n1"}', values: "3x70"}
+      - {series: 'hactl_volume_files{volume="v2", instance="n1"}', values: "1000000x70"}
+      - {series: 'hactl_volume_files_free{volume="v2", instance="n1"}', values: "40000x70"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: HactlQuotaAlmostReached
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: v1}
+            exp_annotations:
+              summary: "An export or a user of volume v1 is near a quota"
+              action: "Run `hactl volume usage v1`, and delete files or raise the quota."
+      - eval_time: 5m
+        alertname: HactlVolumeFull
+        exp_alerts:
+          - exp_labels: {severity: warning, volume: v2}
+            exp_annotations:
+              summary: "Volume v2 is almost full"
+              action: "Delete files from a client, or enlarge its disks and run `hactl volume grow v2`."
 
   - name: an exercise that found a fault, and a problem that stays
     interval: 5s

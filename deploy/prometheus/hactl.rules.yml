@@ -124,12 +124,20 @@ groups:
           action: "Repair the file system of /var/lib/hactl on that node, and restart no other node until then. `hactl status` shows how many failures the cluster still survives."
       - alert: HactlVolumeFull
         # `make reference` generates this condition.
-        expr: min by (cluster, volume) (hactl_volume_free_bytes / hactl_volume_size_bytes) < 0.05 or min by (cluster, volume) (hactl_volume_files_free) < 1000
+        expr: min by (cluster, volume) (hactl_volume_free_bytes / hactl_volume_size_bytes) < 0.05 or min by (cluster, volume) (hactl_volume_files_free) < 1000 or min by (cluster, volume) (hactl_volume_files_free / hactl_volume_files) < 0.05
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Volume {{ $labels.volume }} is almost full"
           action: "Delete files from a client, or enlarge its disks and run `hactl volume grow {{ $labels.volume }}`."
+      - alert: HactlQuotaAlmostReached
+        # `make reference` generates this condition.
+        expr: max by (cluster, volume) (hactl_problem_since_seconds{code="quota-almost-reached"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An export or a user of volume {{ $labels.volume }} is near a quota"
+          action: "Run `hactl volume usage {{ $labels.volume }}`, and delete files or raise the quota."
       - alert: HactlFileSystemErrors
         # `make reference` generates this condition.
         expr: max by (cluster, volume) (hactl_problem_since_seconds{code="file-system-errors"})

@@ -26,10 +26,12 @@ CONDITIONS = {
     **_present(MAINTENANCE, "cluster"),
     **_present(FILE_SYSTEM_ERRORS),
     **_present(snapshots.SNAPSHOT_OLD),
+    **_present(usage.QUOTA_LOW),
     # These share only its limits, because they have further labels, or fire while another problem hides it.
     usage.VOLUME_FULL.page: (
         f"min by (cluster, volume) (hactl_volume_free_bytes / hactl_volume_size_bytes) < {usage.LOW_PERCENT / 100} "
-        f"or min by (cluster, volume) (hactl_volume_files_free) < {usage.LOW_FILES}"
+        f"or min by (cluster, volume) (hactl_volume_files_free) < {usage.LOW_FILES} "
+        f"or min by (cluster, volume) (hactl_volume_files_free / hactl_volume_files) < {usage.LOW_PERCENT / 100}"
     ),
     snapshots.SNAPSHOTS_EVICTED.page: (
         f"time() - max by (cluster, volume) (hactl_volume_snapshot_evicted_seconds) < {snapshots.DAY_S}"

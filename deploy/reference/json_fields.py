@@ -27,6 +27,7 @@ ADDED_FIELDS: Mapping[type, Mapping[str, Any]] = {
     Succession: {"last_takeover": HistoryEntry | None},
     ChangeResult: {"would_change": bool},
     Finding: {"says": str},
+    HistoryEntry: {"why": str},
     TimedStep: {"after_ms": int, "took_ms": int},
     WatchedStatus: {"summary": StatusSummary},
 }

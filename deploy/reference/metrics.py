@@ -23,6 +23,7 @@ from hactl.monitor import probe
 from hactl.monitor._client import OPERATIONS
 from hactl.protocol.history import HistoryEntry
 from hactl.protocol.metrics import NodeMetrics
+from hactl.usage.load import OTHER_EXPORTS, SERIES_MAX
 from nodewatch.ipc.view import FALLBACK_REASONS
 
 NODES = """A node serves metrics if [`listen`](configuration.md#listen) is set. The scrape fails if `hactld` does not
@@ -45,6 +46,8 @@ LABELS = {
     "code": "The code of a [problem](problems.md).",
     "device": "The device of a local disk on its host, or the WWID of a LUN.",
     "direction": "`read` or `write`.",
+    "export": f"""The path of an export. The traffic of a volume has series for the first {SERIES_MAX} exports in use,
+        and `{OTHER_EXPORTS}` for the rest. Its quotas have series for the {SERIES_MAX} fullest exports.""",
     "host": "The node of a local disk, or empty.",
     "kind": "The kind of exercise: `reads` or `swaps`. For a backup: `restic` or `offsite`.",
     "node": "The name of a node.",

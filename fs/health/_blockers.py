@@ -54,7 +54,8 @@ def _processes(mounts: tuple[Mount, ...], volume: Mount, units: set[str]) -> Ite
                 foreign = mountinfo.parse(_text(process / "mountinfo"))
                 namespaces.add(namespace)
                 for mount in mountinfo.foreign_blockers(foreign, volume.device, mount_point):
-                    yield f"{program}[{process.name}] (has it mounted on {mount.path} in its own mount namespace)"
+                    if not mount.path.startswith(f"{RUN}/"):  # A copy of the export tree goes with the original.
+                        yield f"{program}[{process.name}] (has it mounted on {mount.path} in its own mount namespace)"
 
 
 def _mapped_file(process: Path, device: str) -> str | None:

@@ -6,18 +6,19 @@ import errno
 import logging
 import os
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 
 from fs.errors import FsError, Tolerated
 from fs.kernel._io_stats import enable_io_stats, io_done, own_io
 from fs.kernel._tools import load_modules, run
-from fs.model import Mounted, VolumeSpec
+from fs.model import Mounted, Usage, VolumeSpec
 from fs.mount import superblock
 from fs.mount._assemble import Assembly, md_superblock
 from fs.mount._check import Checker
 from fs.mount._mount import MountPoint, read_superblock
-from fs.mount._quotas import ExportQuotas
+from fs.mount._quotas import ExportQuotas, count_directory, limit_user, user_quotas
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.mount._udev import udev_pauses
 from fs.mount.durability import mount_options
@@ -35,8 +36,8 @@ from fs.stack import Stack
 
 __all__ = [
     "MAKE_WITHIN_S", "Assembly", "BadBlocks", "Checker", "DeviceWatch", "FileSystem", "MirrorDevice", "Served",
-    "Snapshots", "ThinSnapshots", "both_legs", "checked_layer", "connection_states", "md_superblock", "new_layer",
-    "own_io", "prepare_host", "read_pool", "udev_pauses",
+    "Snapshots", "ThinSnapshots", "both_legs", "checked_layer", "connection_states", "count_directory",
+    "md_superblock", "new_layer", "own_io", "prepare_host", "read_pool", "udev_pauses", "user_quotas",
 ]  # fmt: skip
 
 _log = logging.getLogger(__name__)
@@ -130,6 +131,18 @@ class FileSystem(MountPoint):
         """Returns whether limits of projects can be switched on while it is mounted."""
         found = read_superblock(self.spec.device) if self.spec.fstype == "ext4" else None
         return found is not None and mount_options.features("ext4", ("prjquota",)) <= found.quotas
+
+    def usage(self) -> Usage | None:
+        found = super().usage()
+        return found and replace(found, files=os.statvfs(self.path).f_files)
+
+    def limit_user(self, uid: int, size_bytes: int | None, files: int | None) -> bool:
+        """Returns whether that was a change. The limits are on the disk BEFORE it returns, also if it was none."""
+        changed = limit_user(self.spec.device, uid, size_bytes, files)
+        self._sync()
+        if self.damaged():  # Linux 6.1 reports no error when it syncs an ext4 that has shut itself down.
+            raise OSError(errno.EIO, "the file system has failed")
+        return changed
 
     def damaged(self) -> bool:
         return self.layer.has_failed() or super().damaged()

@@ -19,15 +19,17 @@ from fs.nfs._clients import ClientRoster
 from fs.nfs._delegations import Delegations
 from fs.nfs._nfsd import RUN, Nfsd
 from fs.nfs._notices import Notices
-from fs.nfs.clients import Client
+from fs.nfs.clients import Client, short_name
 from fs.nfs.exports import _exportd, identities
 from fs.nfs.exports._identities import IdentityResponder
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports._views import SnapshotSource, SnapshotViews
 from fs.nfs.exports.handles import root_number
 from fs.nfs.load import renewals, requests
+from fs.nfs.load._export_stats import dropping_entries
 from fs.nfs.load._governor import Governor
 from fs.nfs.load._requests import Requests
+from fs.nfs.load.traffic import TrafficCounters
 from fs.nfs.relay._routing import keep_replies_local
 from fs.nfs.relay.hosts import Returning
 from fs.nfs.tracking._tracker import Tracker
@@ -255,6 +257,11 @@ class NfsServer:
     def unreached(self, earlier: Collection[str] | None) -> set[str]:
         return requests.unreached(self._connections(), earlier)
 
+    def traffic(self) -> TrafficCounters | None:
+        """Returns None while the server is not started. Any thread of the pool may call it."""
+        names = {client.address: short_name(name) for name, client in self._seen.clients.items()}
+        return self.governor.traffic(self.exports.export_at, names) if self._started else None
+
     def grace_status(self) -> GraceStatus:
         in_grace = self.nfsd.in_grace()
         return self.status(in_grace, self.clients.count(in_grace))
@@ -293,7 +300,8 @@ class NfsServer:
         self.nfs3.stopping()
         if self.nfsd_runs() or self.nfsd.listening():
             self.governor.outwait_hang()
-            self.nfsd.set_threads(0)
+            with dropping_entries():
+                self.nfsd.set_threads(0)
         self.nfsd.close_listener()
         self.nfs3 = self.nfs3.stopped()
         self._started = False

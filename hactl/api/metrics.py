@@ -11,7 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from fs.nfs.load.statistics import WAIT_BUCKETS_S, NfsLoad
 from hactl.cluster.history.counts import OUTCOME
-from hactl.protocol.metrics import NodeMetrics, PlainMetric, VolumeCondition
+from hactl.protocol.metrics import NodeMetrics, PlainMetric, VolumeCondition, VolumeShares
 from hactl.protocol.status import ClusterStatus, MemberStatus, NfsStatus, NodeStanding, VolumeStatus, Wanted
 
 T = TypeVar("T")
@@ -31,6 +31,7 @@ def families(answer: NodeMetrics) -> Iterator[Metric]:
     yield from _volumes(status.volumes, [each.name for each in status.missing_volumes], me)
     yield from _disks(answer.disks, me)
     yield from _load({volume: disk.load for volume, disk in answer.disks.items() if disk.load})
+    yield from _exports({volume: disk.shares for volume, disk in answer.disks.items() if disk.shares})
     takeovers, steps = answer.takeovers
     yield _takeovers(takeovers, [volume.name for volume in status.volumes])
     yield _histogram(steps)
@@ -207,6 +208,7 @@ def _disks(disks: Mapping[str, VolumeCondition], me: str) -> Iterator[Metric]:
     yield _by_volume("hactl_volume_free_bytes", "Free space available to clients", usages, lambda u: u.free_bytes)
     text = "Number of files that clients can still create"
     yield _by_volume("hactl_volume_files_free", text, usages, lambda usage: usage.files_free)
+    yield _by_volume("hactl_volume_files", "Number of inodes, used or free", usages, lambda usage: usage.files or None)
     text = "Number of errors that ext4 has recorded since its last check"
     yield _by_volume("hactl_volume_file_system_errors", text, usages, lambda usage: usage.errors)
 
@@ -242,6 +244,24 @@ def _load(loads: Mapping[str, NfsLoad]) -> Iterator[Metric]:
     took = {volume: {key: seconds for key, (_, seconds) in load.disk.items()} for volume, load in loads.items()}
     text = "Total duration of the block device's completed requests, including their time in the kernel's queue"
     yield split("hactl_volume_disk_request_seconds_total", text, "direction", took)
+
+
+def _exports(shares: Mapping[str, VolumeShares]) -> Iterator[Metric]:
+    """Of the volumes that this node serves."""
+    labels = ["volume", "export"]
+    flows = {(volume, path): flow for volume, each in shares.items() for path, flow in each.traffic.items()}
+    moved = [([*key, way], flow[index]) for key, flow in flows.items() for index, way in enumerate(("read", "write"))]
+    text = "Bytes of file data that NFS clients read and wrote; it advances every 20 s"
+    yield counters("hactl_export_nfs_bytes_total", text, [*labels, "direction"], moved)
+    text = "Estimated number of NFS requests; it advances every 20 s"
+    yield counters("hactl_export_nfs_requests_total", text, labels, [(key, flow[2]) for key, flow in flows.items()])
+    uses = [((volume, path), use) for volume, each in shares.items() for path, use in each.exports.items()]
+    text = "Space that an export with a quota uses"
+    yield gauges("hactl_export_used_bytes", text, labels, [(key, use.used_bytes) for key, use in uses])
+    text = "Number of files in an export with a quota"
+    yield gauges("hactl_export_files", text, labels, [(key, use.files) for key, use in uses])
+    text = "Quota of an export"
+    yield gauges("hactl_export_quota_bytes", text, labels, [(key, use.limit_bytes or 0) for key, use in uses])
 
 
 def _takeovers(plain: PlainMetric, volumes: Iterable[str]) -> Metric:

@@ -29,6 +29,7 @@ TASKS = {
     "See what is happening": {
         "status": ("cli.show.status", "Show the volumes, the nodes and any problems."),
         "watch": ("cli.show.status", "Show the status continuously, until Ctrl-C."),
+        "top": ("usage.top", "Show the busiest volumes, exports and clients."),
         "explain": ("cli.show.explain", "Explain where a volume is and where it would fail over."),
         "history": ("cli.show.history", "List past failovers, node failures, elections and commands."),
         "events": ("cli.show.history", "Print node and volume events for applications."),

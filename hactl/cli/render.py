@@ -93,12 +93,13 @@ def _mirrored(state: ClusterStatus) -> list[VolumeStatus]:
     return [volume for volume in known if len(volume.data_on) == 2 and not volume.needs]
 
 
-def snapshot_summary(volume: VolumeStatus) -> str:
+def snapshot_summary(volume: VolumeStatus, *, with_free: bool = True) -> str:
     if (pool := volume.snapshots) is None:
         return "-"
     they_use = "1 snapshot uses" if pool.count == 1 else f"{pool.count} snapshots use"
+    free = f", and {pool.free_bytes / 2**30:.2f} GiB are free" if with_free else ""
     parts = (
-        f"{they_use} {pool.used_bytes / 2**30:.2f} GiB, and {pool.free_bytes / 2**30:.2f} GiB are free",
+        f"{they_use} {pool.used_bytes / 2**30:.2f} GiB{free}",
         f"{pool.protected} protected" if pool.protected else "",
         "" if pool.history_days is None else f"{_days(pool.history_days)} of changes fit",
         "" if pool.full_in_days is None else f"it will be full in {_days(pool.full_in_days)}",

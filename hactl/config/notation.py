@@ -77,3 +77,10 @@ def size_bytes(text: str, base: int = 1024) -> Fraction:
         raise ValueError(f"{text[:40]!r} is not a size such as 512KiB, 64M or 2GB")
     step: int = (base if not found[3] else 1000 if found[3] == "b" else 1024) ** ("kmgt".index(found[2]) + 1)
     return Fraction(found[1]) * step
+
+
+def size_text(amount: float) -> str:
+    """Returns bytes in binary units, such as "1.5 GiB"."""
+    power = min(max(int(amount).bit_length() - 1, 0) // 10, 5)
+    scaled = amount / 1024**power
+    return f"{scaled:.{1 if power and scaled < 100 else 0}f} {('B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB')[power]}"

@@ -140,7 +140,7 @@ class DaemonParts:
             notifier,
             RestoreWatch(router),
             SnapshotFeature(router),
-            UsageFeature(router),
+            UsageFeature(router, self.paths.stable),
         ]
         router.register(self.handlers, LeaderCommands(node), self.clients, self.preflights, errands)
         router.register(RelayedCommands(config=self.paths.config), DestinationProber(), *node.features)

@@ -48,5 +48,5 @@ def is_superseded(problem: Problem, present: Iterable[Problem]) -> bool:
     """Returns whether it continues under another key: on further nodes, on the next primary, or as a worse problem."""
     kind = kind_by_code(problem.code)
     is_anywhere = not problem.nodes or kind.seen_by is SeenBy.PRIMARY
-    alike = (other for other in present if other.code in (problem.code, *kind.hidden_by))
+    alike = (other for other in present if other.code in (problem.code, *kind.hidden_by) and other.item == problem.item)
     return any(other.volume == problem.volume and (is_anywhere or {*other.nodes} & {*problem.nodes}) for other in alike)

@@ -40,6 +40,8 @@ class Problem:
     volume: str | None = None
     nodes: tuple[str, ...] = ()
     """These two are its subject. A problem of the whole cluster has neither."""
+    item: str = ""
+    """It tells apart the problems of one kind and subject that each deserve a message, such as those of two users."""
     text: str
     """The sentence, without its subject. It may contain names that clients have chosen."""
     step: str
@@ -61,7 +63,7 @@ class Problem:
     @property
     def key(self) -> str:
         """It stays the same while the problem lasts, although the text may change. Several problems may share it."""
-        return " ".join([self.code, self.volume or "-", *self.nodes])
+        return " ".join([self.code, self.volume or "-", *self.nodes, *filter(None, [self.item])])
 
     @property
     def rank(self) -> tuple[bool, bool, int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from fs.model import Usage
+from fs.model import SpaceUse, Usage
 from fs.nfs.load.statistics import NfsLoad
 from hactl.protocol.codec import DaemonRequest, Payload
 from hactl.protocol.status import ClusterStatus
@@ -16,6 +16,18 @@ PlainMetric = tuple[str, str, str, list[tuple[dict[str, str], float, str]]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class VolumeShares(Payload):
+    """What the exports and users of a served volume take of it. `hactl/usage/` keeps each map short."""
+
+    traffic: Mapping[str, tuple[int, int, int]] = field(default_factory=dict)
+    """The bytes read, the bytes written and the requests, by export."""
+    exports: Mapping[str, SpaceUse] = field(default_factory=dict)
+    """The exports with a quota."""
+    users: Mapping[str, SpaceUse] = field(default_factory=dict)
+    """The users near a limit."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class VolumeCondition(Payload):
     paths: tuple[int, int]
     """How many paths work, and how many are lost."""
@@ -23,7 +35,8 @@ class VolumeCondition(Payload):
     """Only the primary knows it."""
     repairs: Mapping[str, int] = field(default_factory=dict)
     load: NfsLoad | None = None
-    """Only the primary knows it."""
+    shares: VolumeShares | None = None
+    """Only the primary knows these two."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,1 +1,1 @@
-"""The space of volumes, and the quotas of their exports."""
+"""The load and the space of volumes: who causes them, their history, and the quotas of exports and users."""

@@ -1,27 +1,15 @@
-"""Keeps the quotas of a served volume as its exports define them."""
+"""Registers the history of the load, the quotas, and the requests about both."""
 
 from __future__ import annotations
 
-from fs.mount.durability.mount_options import enforces_projects
+from pathlib import Path
+
 from hactl.api.routing import Router
 from hactl.feature import Feature
-from hactl.volume.local import Chore, LocalVolume
-from hactl.volume.upkeep.step import step
-
-
-async def apply_quotas(volume: LocalVolume) -> None:
-    while not await step(volume, lambda service: service.apply_quotas()):
-        pass
-
-
-APPLY_QUOTAS = Chore(
-    purpose="applying the quotas",
-    failure="its quotas are not in effect",
-    applies=lambda label: enforces_projects(label.mount_options),
-    run=apply_quotas,
-)
+from hactl.usage.load import LoadHistory
+from hactl.usage.quotas import Quotas
 
 
 class UsageFeature(Feature):
-    def __init__(self, router: Router) -> None:
-        router.node.volumes.node.chores.append(APPLY_QUOTAS)
+    def __init__(self, router: Router, state_directory: Path) -> None:
+        router.register(LoadHistory(router, state_directory / "load"), Quotas(router.node.volumes))

@@ -1,11 +1,13 @@
-"""The problems of a volume that runs out of space or inodes."""
+"""The problems of a volume that runs out of space or inodes, and of exports and users near their limits."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 
-from fs.model import Usage
+from fs.model import SpaceUse, Usage
+from fs.mount.durability.mount_options import enforces_projects
 from fs.mount.snapshots import PoolUsage
+from hactl.config.notation import size_text
 from hactl.problems import Problem
 from hactl.problems.kinds import CRITICAL, WARNING, ProblemKind
 from hactl.volume.local import LocalVolume
@@ -20,7 +22,7 @@ VOLUME_FULL = ProblemKind("volume-full", CRITICAL, "Writes fail for lack of spac
 VOLUME_ALMOST_FULL = ProblemKind(
     "volume-almost-full",
     WARNING,
-    f"Less than {LOW_PERCENT} % of the space, or fewer than {LOW_FILES:,} inodes, are free.",
+    f"Less than {LOW_PERCENT} % of the space or of the inodes, or fewer than {LOW_FILES:,} inodes, are free.",
     _ROOM,
     "HactlVolumeFull",
     advisory=True,
@@ -49,7 +51,70 @@ def shortage(usage: Usage | None, pool: PoolUsage | None) -> Problem | None:
         return None
     if percent < LOW_PERCENT:
         return VOLUME_ALMOST_FULL(f"less than {percent + 1} % of its space is free", step)
-    return VOLUME_ALMOST_FULL(f"fewer than {LOW_FILES} inodes are free", step) if usage.files_free < LOW_FILES else None
+    if usage.files_free < LOW_FILES:
+        return VOLUME_ALMOST_FULL(f"fewer than {LOW_FILES} inodes are free", step)
+    if usage.files and (percent := 100 * usage.files_free // usage.files) < LOW_PERCENT:
+        return VOLUME_ALMOST_FULL(f"less than {percent + 1} % of its inodes are free", step)
+    return None
 
 
-CHECKS = Checks(local=(space,))
+NEAR, REACHED = 0.9, 0.99
+NAMED_MAX = 20
+"""Further exports or users near their limits share one problem."""
+QUOTA_LOW = ProblemKind(
+    "quota-almost-reached",
+    WARNING,
+    f"An export or a user has used at least {NEAR * 100:.0f} % of a quota.",
+    "see `hactl volume usage {volume}`, and delete files or raise the quota",
+    "HactlQuotaAlmostReached",
+    advisory=True,
+    found_within_s=60,
+)
+QUOTA_PENDING = ProblemKind(
+    "quota-pending",
+    WARNING,
+    "The new quota of an export is not in effect, because the primary is still counting the existing files.",
+    "wait; `hactl volume usage {volume}` shows how many files are counted",
+    "manual/exports.md#limit-the-size-of-an-export",
+    advisory=True,
+    planned=True,
+)
+
+
+def limits_users(mount_options: Collection[str]) -> bool:
+    return "usrquota" in mount_options or "uquota" in mount_options
+
+
+def fullness(use: SpaceUse) -> float:
+    """Returns the larger share of the two limits."""
+    return max(_share(use.used_bytes, use.limit_bytes), _share(use.files, use.limit_files))
+
+
+def _share(used: int, limit: int | None) -> float:
+    return used / limit if limit else 0
+
+
+def quotas(volume: LocalVolume) -> Iterator[Problem]:
+    if volume.served and enforces_projects(volume.label.mount_options):
+        yield from near_limits("export", volume.shares.exports)
+        if pending := [path for path, use in volume.shares.exports.items() if not use.complete]:
+            which = min(pending) + (" and others" if pending[1:] else "")
+            yield QUOTA_PENDING(f"the quota of {which} takes effect when the existing files are counted")
+    if volume.served and limits_users(volume.label.mount_options):
+        yield from near_limits("user", volume.shares.users)
+
+
+def near_limits(kind: str, uses: Mapping[str, SpaceUse]) -> Iterator[Problem]:
+    """Each export and user is a problem of its own, so that one who stays at the limit hides no other."""
+    near = [(name, use) for name, use in uses.items() if use.complete and fullness(use) >= NEAR]
+    for name, use in sorted(near[:NAMED_MAX], key=lambda each: each[0]):
+        is_space = _share(use.used_bytes, use.limit_bytes) == fullness(use)
+        limit = size_text(use.limit_bytes or 0) if is_space else f"{use.limit_files} files"
+        state = "has reached" if fullness(use) >= REACHED else f"has used over {NEAR * 100:.0f} % of"
+        number = name.rpartition("(")[2].rstrip(")") if kind == "user" else name  # A name service may fail.
+        yield QUOTA_LOW(f"the {kind} {name} {state} the quota of {limit}", item=f"{kind} {number}")
+    if near[NAMED_MAX:]:
+        yield QUOTA_LOW(f"more than {NAMED_MAX} {kind}s are near their quotas", item=f"{kind}s")
+
+
+CHECKS = Checks(local=(space, quotas))

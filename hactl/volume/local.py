@@ -28,7 +28,7 @@ from hactl.config.settings import Config
 from hactl.errors import RequestRefused
 from hactl.problems import Problem
 from hactl.protocol.codec import convert
-from hactl.protocol.metrics import VolumeCondition
+from hactl.protocol.metrics import VolumeCondition, VolumeShares
 from hactl.protocol.phases import VolumePhase
 from hactl.volume.changes.interface import LunChanges
 from hactl.volume.health.monitor import HealthMonitor
@@ -166,6 +166,7 @@ class LocalVolume:
     paths: PathCount = field(default_factory=PathCount)
     usage: Usage | None = None
     """Of its file system, when it was last served here."""
+    shares: VolumeShares = field(default_factory=VolumeShares)
     replay: RecentReplays = field(default_factory=RecentReplays)
     is_idle: bool = False
     """No client waits for its disks, so this node rarely asks them (`upkeep/sweep.py`)."""
@@ -207,7 +208,8 @@ class LocalVolume:
             in_order = sum(state in (MemberState.COMPLETE, MemberState.WITNESS) for state in states.values())
             usage = replace(usage, mirror=(in_order, len(states) - in_order))
         repairs = {fault.value: self.monitor.repairs[fault] for fault in REPAIRABLE}
-        return VolumeCondition(paths=(self.paths.working, self.paths.lost), usage=usage, repairs=repairs, load=load)
+        paths, shares = (self.paths.working, self.paths.lost), self.shares if self.served else None
+        return VolumeCondition(paths=paths, usage=usage, repairs=repairs, load=load, shares=shares)
 
     def failure(self) -> str:
         """Returns why this node could not take the volume, or why its last step failed."""

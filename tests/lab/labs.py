@@ -42,6 +42,15 @@ GROWTH_BYTES = 256 << 20
 TRIES = 2
 """A drill during which the lab itself was too slow to observe is `unknown`, and is played once more; an invalid one
 never is."""
+WEBHOOK = """from http.server import *
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        open("/run/posted", "ab").write(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_response(204)
+        self.end_headers()
+HTTPServer(("", 8080), Handler).serve_forever()
+"""
+"""A receiver of webhooks on port 8080 of a lab host."""
 _handed_on: list[tuple[Lab, ExitStack]] = []
 """The lab that the previous file has left for the next one, if any, and what removes it."""
 

@@ -1,5 +1,7 @@
 """Quotas that are enabled as docs/manual/change-volume.md says hold across a planned move and a failover."""
 
+import json
+
 import pytest
 
 from hwlab.cluster.setup import wait_until, wait_until_serving
@@ -19,10 +21,10 @@ snapshot_percent = {percent}
 LIMITS = """set -e
 cd /srv/v1/export
 mkdir -m 777 home projects
-setquota -u 1234 0 4M 0 0 /srv/v1
 chattr -R +P -p 7 projects
 setquota -P 7 0 4M 0 0 /srv/v1
 sync --file-system .
+hactl volume quota v1 1234 4M
 """
 WITHOUT_QUOTAS = 'tune2fs -O ^quota,^project "$1-part2"'
 USERS = {"home": 1234, "projects": 1235}
@@ -57,7 +59,7 @@ def test_usage_and_limits_survive_a_move_and_a_failover(fs, stack, tmp_path):
             node.sh("hactl volume stop v1")
         node.command.run([*change, "usrquota,prjquota,relatime"], timeout_s=120)
         wait_until_serving(lab.topology.volume, nodes)
-        server(lab).sh(LIMITS)
+        server(lab).sh(LIMITS, timeout_s=120)
         node.sh("hactl volume move v1")
         wait_until_serving(lab.topology.volume, nodes)
         assert all(fits(client, directory, "first", 3) for directory in USERS)
@@ -67,5 +69,8 @@ def test_usage_and_limits_survive_a_move_and_a_failover(fs, stack, tmp_path):
         node.sh("hactl export add v1 /limited 10.77.1.0/24 --quota 8M", timeout_s=60)
         size = "df -m --output=size /mnt/v1/limited | tail -n 1"
         wait_until(lambda: client.sh(size, check=False).strip() == "8", "the client to see the export's limit", 60, 1)
+        rows = {row["name"]: row for row in json.loads(node.sh("hactl volume usage v1 --json", timeout_s=120))["rows"]}
+        assert (rows["1234"]["used_bytes"] >> 20, rows["1234"]["files"], rows["1234"]["limit_bytes"]) == (3, 1, 4 << 20)
+        assert (rows["/limited"]["limit_bytes"], rows["/limited"]["complete"]) == (8 << 20, True)
         if stack:
             server(lab).sh("hactl volume snapshot create v1 && hactl volume snapshot mount v1", timeout_s=120)

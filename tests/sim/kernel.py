@@ -486,6 +486,9 @@ class SimVolumeService(FakeService):
     def load(self) -> None:
         return None
 
+    def traffic(self) -> None:
+        return None
+
     def usage(self) -> Usage:
         return Usage(size_bytes=1 << 30, free_bytes=1 << 29, files_free=1 << 20, errors=0, mirror=(0, 0))
 

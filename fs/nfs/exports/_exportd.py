@@ -28,6 +28,7 @@ from fs.nfs.exports import channel
 from fs.nfs.exports._tree import ExportTree
 from fs.nfs.exports._views import SnapshotViews
 from fs.nfs.exports.channel import CacheReply, ServedExports
+from fs.nfs.load._export_stats import dropping_entries
 from fs.rules.access import Access
 from fs.rules.table import ExportTable, Facts
 
@@ -83,6 +84,12 @@ class ExportResponder:
     def admits(self, address: str) -> bool:
         """Never waits for a lookup. May be called by any thread."""
         return channel.host_reply(address, self.table, self._names.fact).admitted
+
+    def export_at(self, path: str) -> str:
+        """Returns the export whose files or snapshots are at this local path, or "". May be called by any thread."""
+        served = self._served
+        export = served.table.at(view.node if (view := served.view_at(path)) else served.nodes.get(path, ""))
+        return export.path if export and export.directory else ""
 
     def trouble(self) -> str:
         """May be called by any thread."""
@@ -303,6 +310,7 @@ def _flush_handles() -> None:
 def flush(caches: Iterable[str] = ("auth.unix.gid", "nfsd.fh", *reversed(channel.CACHES)), top: str = _RPC) -> None:
     """Drops all entries. Each one keeps the file system busy, so this comes before umount."""
     for cache in caches:
-        with contextlib.suppress(FileNotFoundError), FileIO(f"{top}/{cache}/flush", "w") as file:  # nfsd is not loaded
+        # The file is missing if nfsd is not loaded.
+        with contextlib.suppress(FileNotFoundError), dropping_entries(), FileIO(f"{top}/{cache}/flush", "w") as file:
             # Drops what was written before this time: far in the future, or entries of this second would stay.
             file.write(f"{channel.NEVER}\n".encode())

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from io import FileIO
@@ -18,12 +18,15 @@ from fs.kernel._io_stats import io_times
 from fs.kernel.threads._periodic import JOBS
 from fs.kernel.threads._pool import namespaces_of
 from fs.nfs._nfsd import Nfsd
-from fs.nfs.load import pool
+from fs.nfs.load import _connections, pool
+from fs.nfs.load._export_stats import read_export_stats
 from fs.nfs.load._limit import HOST_LIMIT
 from fs.nfs.load._threads import PROC, NfsdThreads
 from fs.nfs.load.hangs import Hang, HangWatch
 from fs.nfs.load.pool import PoolPlan, PoolSample
+from fs.nfs.load.requests import segments
 from fs.nfs.load.statistics import NfsCounters, NfsLoad, NullWaits, parse_counters
+from fs.nfs.load.traffic import TrafficCounters, parse_entries
 from fs.shared import _libc
 
 _log = logging.getLogger(__name__)
@@ -138,6 +141,22 @@ class Governor:
             waits=self._waits,
             counters=self._counters(),
             disk=io_times(self._spec.device),
+        )
+
+    def traffic(self, export_at: Callable[[str], str], names: Mapping[str, str]) -> TrafficCounters:
+        """Waits neither for the disk nor for nfsd. Raises OSError."""
+        at_s, counters, messages, text = time.monotonic(), self._counters(), [], ""
+        if self._plan is not None:
+            with namespaces_of(self._worker_id, "net"):
+                messages = _connections.dump(self._server.family)
+            text = read_export_stats(self._server.control)
+        return TrafficCounters(
+            at_s=at_s,
+            entries=parse_entries(text, export_at),
+            connections=segments(messages),
+            requests=counters.requests if counters else None,
+            disk=io_times(self._spec.device),
+            names=names,
         )
 
     def _look(self) -> float | None:

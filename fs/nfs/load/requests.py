@@ -22,6 +22,7 @@ import ipaddress
 import struct
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from fs.nfs.v3.wire.rpc import RpcCall, record
 from fs.peers import RENEWAL_REPLY_BYTES
@@ -62,6 +63,15 @@ class ClientConnection:
     acknowledgement takes."""
 
 
+class Segments(NamedTuple):
+    """The segments with data on one connection. Both counters wrap at 32 bits."""
+
+    host: str
+    received: int
+    sent: int
+    size_bytes: int
+
+
 def stalled(connections: Iterable[ClientConnection]) -> dict[str, float]:
     """Returns the hosts that replies do not reach, and for how long each has been silent. A host that has connected
     again may have left such a connection behind, so it must not have sent anything later."""
@@ -93,12 +103,14 @@ _HEADER_BYTES = 16
 _MESSAGE_BYTES = 72
 _RETRANSMITS_AT = _HEADER_BYTES + 3
 _PEER_AT = _HEADER_BYTES + 24
+_COOKIE = slice(_HEADER_BYTES + 44, _HEADER_BYTES + 52)
 _QUEUES_AT = _HEADER_BYTES + 56
 _TCP_INFO = _AF_INET = 2
 _IN_FLIGHT_AT, _SILENT_AT, _LAST_ACK_AT = 24, 52, 56  # tcpi_unacked, tcpi_last_data_recv, tcpi_last_ack_recv
 _STATES_AT = 0  # tcpi_state, tcpi_ca_state, tcpi_retransmits, tcpi_probes
 _AFTER_LOSS = (1, 3, 4)  # TCP_CA_Disorder, TCP_CA_Recovery, TCP_CA_Loss
 _UNSENT_AT = 144  # tcpi_notsent_bytes
+_SEGMENT_FIELDS = (152, 156, 16)  # tcpi_data_segs_in, tcpi_data_segs_out, tcpi_snd_mss
 _DELAYED_ACK_MS = 50
 
 
@@ -117,15 +129,28 @@ def queues(messages: Iterable[bytes], *, withholding: bool) -> Queues:
 
 def connection(message: bytes) -> ClientConnection:
     """From one message of the same dump."""
-    address_bytes = 4 if message[_HEADER_BYTES] == _AF_INET else 16
     is_late = _has_lost_segments(message) or _tcp_info(message, _LAST_ACK_AT) >= _DELAYED_ACK_MS
     return ClientConnection(
-        host=str(ipaddress.ip_address(message[_PEER_AT : _PEER_AT + address_bytes])),
+        host=str(_peer(message)),
         silent_s=_tcp_info(message, _SILENT_AT) / 1000,
         withheld=_tcp_info(message, _UNSENT_AT) == RENEWAL_REPLY_BYTES,
         retransmits=bool(message[_RETRANSMITS_AT]),
         overdue=_tcp_info(message, _IN_FLIGHT_AT) > 0 and is_late,
     )
+
+
+def segments(messages: Iterable[bytes]) -> dict[bytes, Segments]:
+    """Returns them by the socket's cookie, which is never used again. The health check's connection is left out."""
+    return {
+        message[_COOKIE]: Segments(str(peer), *(_tcp_info(message, at) for at in _SEGMENT_FIELDS))
+        for message in messages
+        if not (peer := _peer(message)).is_loopback
+    }
+
+
+def _peer(message: bytes) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    address_bytes = 4 if message[_HEADER_BYTES] == _AF_INET else 16
+    return ipaddress.ip_address(message[_PEER_AT : _PEER_AT + address_bytes])
 
 
 def _has_lost_segments(message: bytes) -> bool:

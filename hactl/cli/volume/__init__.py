@@ -18,6 +18,7 @@ volume = CommandGroup(
         "hactl.cli.volume.mirror": "add-leg remove-leg set-mirror compare",
         "hactl.cli.volume.sick_legs": "retry-leg zero-unreadable",
         "hactl.cli.volume.recover": "recover force",
+        "hactl.usage.commands": "usage quota",
         "hactl.snapshots.commands.group": "snapshot",
         "hactl.backup.commands": "backup",
     },

@@ -29,16 +29,18 @@ from hactl.cli.options import (
     xfs_risk_option,
 )
 from hactl.cli.volume.create import checked_address, servers_of
-from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, planned_move, stall_of_move
+from hactl.cli.volume.plan import Plan, backups, force_option, pause_of, plan_option, planned_move, stall_of_move
 from hactl.cli.volume.show import look
 from hactl.cli.volume.stopped import NOT_SERVED, find_stopped, stop_state
 from hactl.config.settings import load
 from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
+from hactl.protocol.nodes import GetOtherReleases
 from hactl.protocol.placement import MoveVolume
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks, SetVolume
+from hactl.usage.requests import PlanQuotas
 from hactl.volume.offline.create import require_same_services
 from hactl.volume.offline.rules import require_stopped
 from hactl.volume.settings import (
@@ -106,8 +108,8 @@ def volume_move(
     goal = call(MoveVolume(volume=name, node=target or "", now=now)).target
     progress(f"moving volume {name} {f'from {before.server} ' if before.server else ''}to {goal}")
     time.sleep(MOVE_LEAST_S)
-    wait_for_volume(name, lambda one: one.server == goal and one.is_served, timeout_s)
-    click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s")
+    after_move = wait_for_volume(name, lambda one: one.server == goal and one.is_served, timeout_s)
+    click.echo(f"volume {name} is served by {goal} after {time.monotonic() - began:.1f} s{pause_of(after_move)}")
 
 
 @click.command("set")
@@ -176,8 +178,11 @@ def volume_set(
         if change.grace_s is not None and change.grace_s < before.grace_s:
             what = f"clients that wait for the volume may need its grace_s of {before.grace_s}"
             fail(f"{what}: run `hactl volume start {name}` first. Nothing was changed", Exit.REFUSED)
-        steps = (f"this node writes to the label of the stopped volume: {_listed(change)}",)
-        Plan(steps=steps, stall=NOT_SERVED).agree(planning=planning)
+        steps = [f"this node writes to the label of the stopped volume: {_listed(change)}"]
+        if _adds_quotas(change, before):
+            cost = ", and the other leg gets a full copy" if before.disks else ""
+            steps.append(f"if ext4 does not count these quotas yet, this node reads every inode{cost}")
+        Plan(steps=tuple(steps), stall=NOT_SERVED).agree(planning=planning)
         change_stopped(change, config)
     else:
         if change.grace_s is not None and change.grace_s < before.lease_s:
@@ -287,6 +292,8 @@ def _change_served(
     name, server = before.name, able_server(before)
     able = backups(state, before, server, nodes=change.nodes or ())
     steps: tuple[str, ...] = (f"{server} writes to the volume's label: {_listed(change)}",)
+    if _adds_quotas(change, before) and not call(GetOtherReleases()):
+        steps += tuple(call(PlanQuotas(volume=name, mount_options=change.mount_options or ())).values())
     target = ""
     if change.needs_move:
         if not able:
@@ -310,6 +317,11 @@ def _change_served(
             timeout_s=timeout_s,
         )
         wait_for_volume(name, lambda volume: volume.epoch > before.epoch and volume.is_served, timeout_s)
+
+
+def _adds_quotas(change: ChangeSettings, before: VolumeStatus) -> bool:
+    added = set(change.mount_options or ()) - set(before.mount_options)
+    return any(option.endswith(("quota", "qnoenforce")) for option in added)
 
 
 def _changed(change: ChangeSettings) -> dict[str, object]:

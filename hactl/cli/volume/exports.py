@@ -298,6 +298,8 @@ def _change_once(
         unchanged(same)
     _await_change(before)
     click.echo("\n".join(steps))
+    if new.quotas.keys() - old.quotas.keys():
+        click.echo(f"a new quota takes effect when the existing files are counted; see `hactl volume usage {name}`")
 
 
 def _differences(old: ExportTable, new: ExportTable) -> Iterable[str]:

@@ -4,6 +4,7 @@ makes one first, and goes on only if another node can still take the volume over
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 import click
@@ -105,3 +106,12 @@ def stall_of_move(volume: str) -> str:
     if not known:
         return "the client pause is unknown: the history has no planned move of this volume"
     return f"clients wait for up to {max(known) / 1000:.1f} s (planned moves on record: {len(known)})"
+
+
+def pause_of(moved: VolumeStatus) -> str:
+    """Continues a sentence about the duration of a move. The history has the move only once all clients are back."""
+    with suppress(HaError):
+        for entry in call(GetHistory(volume=moved.name)):
+            if entry.epoch == moved.epoch and entry.stall_ms is not None:
+                return f", of which clients paused for {entry.stall_ms / 1000:.1f} s"
+    return "; `hactl history` has the client pause"

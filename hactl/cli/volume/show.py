@@ -1,8 +1,8 @@
-"""`hactl volume list` and `show`. The latter has one field of the JSON on each line, with nested objects in words."""
+"""`hactl volume list` and `show`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 
 import click
@@ -11,6 +11,8 @@ from fs.rules.access import as_chosen
 from hactl.cli import render
 from hactl.cli.client import harmless, named
 from hactl.cli.options import VOLUME, json_option
+from hactl.config.notation import size_text
+from hactl.local_disks.requests import GetDisks
 from hactl.protocol.client import call
 from hactl.protocol.codec import encode
 from hactl.protocol.status import (
@@ -24,6 +26,8 @@ from hactl.protocol.status import (
     VolumeStatus,
 )
 
+_EXPORTS_NAMED = 6
+
 
 @click.command("list")
 @json_option
@@ -35,11 +39,17 @@ def volume_list(json_wanted: bool) -> None:
 
 @click.command("show")
 @click.argument("name", type=VOLUME)
+@click.option("--verbose", "-v", is_flag=True, help="Show every field of the JSON, such as the UUID and the epoch.")
 @json_option
-def volume_show(name: str, json_wanted: bool) -> None:
-    """Show all settings and the state of one volume."""
-    one = look(name)[1]
-    render.show(one, describe(one), json_wanted)
+def volume_show(name: str, verbose: bool, json_wanted: bool) -> None:
+    """Show the state, space, disks and settings of one volume."""
+    state, one = look(name)
+    if verbose or json_wanted:
+        render.show(one, describe(one), json_wanted)
+        return
+    disks = call(GetDisks()) if one.hosts else ()
+    names = {disk.wwid: f"{disk.node}:{disk.device}" for disk in disks if disk.node and disk.device}
+    render.show(one, summarize(one, state, names), json_wanted)
 
 
 def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
@@ -48,8 +58,58 @@ def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
     return state, named("volume", name, state.volumes)
 
 
+def summarize(volume: VolumeStatus, state: ClusterStatus, names: Mapping[str, str]) -> str:
+    """Leaves out what does not apply. `names` has the local disks as they are written in commands, by WWID."""
+    problems = [each for each in state.problem_details if each.volume == volume.name]
+    exports = [line.split()[0] for line in volume.exports]
+    more = f"and {len(exports) - _EXPORTS_NAMED} more" if exports[_EXPORTS_NAMED:] else ""
+    settings = (
+        f"NFS {', '.join(volume.nfs_versions)}" if volume.nfs_versions else "",
+        f"mount options {','.join(volume.mount_options)}" if volume.mount_options else "",
+        f"only on {', '.join(volume.nodes)}" if volume.nodes else "",
+        f"NFS lease {volume.lease_s} s; grace period {volume.grace_s} s",
+    )
+    snapshots = render.snapshot_summary(volume, with_free=False).split("; ") if volume.snapshots else []
+    schedule = [f"the schedule is {volume.snapshot_schedule}"] if volume.snapshot_schedule else []
+    fields = {
+        "name": [volume.name],
+        "state": [volume.state + (f" on {volume.server}" if volume.server else "")],
+        "next": [volume.next or "no other node is ready"] if volume.server else [],
+        "address": [volume.address],
+        "clients": [render.plain([as_chosen(rule) for rule in volume.clients])] if volume.clients else [],
+        "exports": [" ".join([*exports[:_EXPORTS_NAMED], more]).strip()] if exports else [],
+        "nfs": [*_clients(volume.nfs)] if volume.nfs else [],
+        "space": [_space(volume.space)] if volume.space else [],
+        "snapshots": ["; ".join(snapshots[at : at + 2]) for at in range(0, len(snapshots), 2)] + schedule,
+        "backups": _backups(volume),
+        "disks": [*_disks(volume, names)],
+        "copy": [_copy(volume.copy)] if volume.copy else [],
+        "comparison": [*_comparison(volume.comparison)] if volume.comparison else [],
+        "unreadable": [block.owner for block in volume.unreadable],
+        "change": [*_change(volume.change)] if volume.change else [],
+        "settings": ["; ".join(filter(None, settings))],
+        "accepted risk": [volume.risk] if volume.risk else [],
+        "problems": [f"{each.text}; next: {each.step}" for each in problems] or [*volume.problems] or ["none"],
+    }
+    return _aligned({key: lines for key, lines in fields.items() if lines})
+
+
+def _disks(volume: VolumeStatus, names: Mapping[str, str]) -> Iterator[str]:
+    sick = {leg.wwid: f"{leg.reason} ({leg.action})" for leg in volume.sick_legs}
+    for disk in volume.disks:
+        role = "mirror witness" if disk.state == "witness" else disk.state
+        facts = role, "unreachable" if disk.reachable is False else "", sick.get(disk.wwid, "")
+        yield f"{names.get(disk.wwid) or disk.node or disk.wwid}: {', '.join(filter(None, facts))}"
+    if not volume.disks:
+        yield from _on_nodes(volume.devices)
+
+
+def _backups(volume: VolumeStatus) -> list[str]:
+    return [f"{kind}: {render.utc(unix_s) if unix_s else 'never'}" for kind, unix_s in volume.backups.items()]
+
+
 def describe(volume: VolumeStatus) -> str:
-    """A field with several statements continues on further lines."""
+    """Has every field of the JSON, with nested objects in words."""
     in_words = {
         "clients": [render.plain([as_chosen(rule) for rule in volume.clients])],
         "exports": [*volume.exports],
@@ -63,14 +123,18 @@ def describe(volume: VolumeStatus) -> str:
         "unreadable": [block.owner for block in volume.unreadable],
         "comparison": [*_comparison(volume.comparison)] if volume.comparison else [],
         "snapshots": [render.snapshot_summary(volume)],
-        "backups": [f"{kind}: {render.utc(unix_s) if unix_s else 'never'}" for kind, unix_s in volume.backups.items()],
+        "backups": _backups(volume),
         "devices": _on_nodes(volume.devices),
         "change": [*_change(volume.change)] if volume.change else [],
         "phases": ["; ".join(_on_nodes(volume.phases))],
         "problems": [*volume.problems],
     }
     values = dict.fromkeys(("name", "state", "server")) | encode(volume)
-    fields = {key: in_words.get(key, [render.plain(value)]) for key, value in values.items()}
+    return _aligned({key: in_words.get(key, [render.plain(value)]) for key, value in values.items()})
+
+
+def _aligned(fields: Mapping[str, Sequence[str]]) -> str:
+    """A field with several statements continues on further lines."""
     width = max(map(len, fields))
     return "\n".join(
         f"{'' if number else key:{width}}  {harmless(line, keep='')}"
@@ -111,8 +175,8 @@ def _clients(nfs: NfsStatus) -> Iterator[str]:
 
 def _space(space: SpaceStatus) -> str:
     parts = {"files": space.files_bytes, "snapshots": space.snapshots_bytes, "free": space.free_bytes}
-    listed = ", ".join(f"{name} {amount / 2**30:.2f}" for name, amount in parts.items())
-    return f"{space.size_bytes / 2**30:.2f} GiB: {listed}"
+    listed = ", ".join(f"{name} {size_text(amount)}" for name, amount in parts.items() if amount or name == "free")
+    return f"{size_text(space.size_bytes)}: {listed}"
 
 
 def _copy(copy: CopyStatus) -> str:

@@ -66,7 +66,7 @@ def received(scene: VolumeScene) -> Iterator[Problem]:
         for problem in report.problems:
             kind = kind_by_code(problem.code)
             if kind is not PATH_LOST:
-                yield kind(problem.text, problem.step, node=node if kind.of_reporter else "")
+                yield kind(problem.text, problem.step, node=node if kind.of_reporter else "", item=problem.item)
             elif not _lost_only_dead_hosts(scene, report):
                 hosts = (scene.volume.hosts.get(wwid, "") for wwid in report.lost_paths_to)
                 yield kind(problem.text, problem.step, node=node, cause=absence_among(hosts, scene.cluster.facts))

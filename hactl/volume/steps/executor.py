@@ -19,6 +19,7 @@ from fs.health.faults import ServiceCheck, ServiceFault
 from fs.model import GraceStatus, Usage
 from fs.mount._file_system import MAKE_WITHIN_S, Snapshots
 from fs.nfs.load.statistics import NfsLoad
+from fs.nfs.load.traffic import TrafficCounters
 from hactl.background import in_pool
 from hactl.cluster.messages import ClientCounts
 from hactl.errors import HaError
@@ -246,6 +247,10 @@ class Executor(BlockingCalls):
     async def nfs_load(self) -> NfsLoad | None:
         """Does not queue behind the volume's threads, which may be waiting for the disk."""
         return await in_pool(self._service.nfs.governor.load) if self._service else None
+
+    async def traffic(self) -> TrafficCounters | None:
+        """Like `nfs_load`, it does not wait for the volume's threads."""
+        return await in_pool(self._service.nfs.traffic) if self._service else None
 
     async def change_exports(self, newest: Callable[[], Label]) -> None:
         """Applies the exports of the label to the present service, which is replaced when the volume has left."""

@@ -159,6 +159,7 @@ def test_exactly_the_verbs_that_change_something_need_root(hactld: DaemonParts) 
     assert {kind.VERB for kind in kinds if not issubclass(kind, RootRequest)} == {
         *("status", "nodes", "metrics", "history", "explain", "keys", "stop-state", "probe-address", "clients"),
         *("watch", "events", "disks", "change", "reboot", "notifications", "other-releases", "probe-from-node"),
+        *("load", "past-load", "read-load", "usage", "plan-quotas"),
     }
 
 

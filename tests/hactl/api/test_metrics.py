@@ -60,6 +60,19 @@ def test_fallbacks_to_patient_mode_are_counted() -> None:
     assert 'hactl_timing_fallback_seconds_total{cluster="demo"} 41.5' in lines
 
 
+def test_exports_have_their_traffic_and_quota() -> None:
+    shares = {"traffic": {'/a"b': (1, 2, 3)}, "exports": {"/home": {"used_bytes": 4, "files": 5, "limit_bytes": 6}}}
+    reply = node_metrics(typed_status(**SERVED), {"v1": {"paths": (1, 0), "usage": None, "shares": shares}}, None)
+    assert [line for line in render(families(reply), "c").decode().splitlines() if line.startswith("hactl_export")] == [
+        r'hactl_export_nfs_bytes_total{cluster="c",direction="read",export="/a\"b",volume="v1"} 1.0',
+        r'hactl_export_nfs_bytes_total{cluster="c",direction="write",export="/a\"b",volume="v1"} 2.0',
+        r'hactl_export_nfs_requests_total{cluster="c",export="/a\"b",volume="v1"} 3.0',
+        'hactl_export_used_bytes{cluster="c",export="/home",volume="v1"} 4.0',
+        'hactl_export_files{cluster="c",export="/home",volume="v1"} 5.0',
+        'hactl_export_quota_bytes{cluster="c",export="/home",volume="v1"} 6.0',
+    ]
+
+
 def test_every_sample_says_of_which_cluster_it_is() -> None:
     lines = [line for line in text().splitlines() if not line.startswith("#")]
     assert lines and all('cluster="demo"' in line for line in lines)

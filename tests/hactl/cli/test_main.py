@@ -22,7 +22,7 @@ def test_each_command_is_found_in_its_module(command: str) -> None:
 
 READING = (
     "status,history,explain,volume list,volume show,volume snapshot list,volume backup show,export list,disk list,"
-    "client list,node list,node show,witness show,notify show,config show,config check,timing"
+    "client list,node list,node show,witness show,notify show,config show,config check,timing,top,volume usage"
 )
 COSTLY = {"asyncio", "cattrs", "cryptography", "pyroute2", "pyudev", "tomlkit", "hactl.volume", "hactl.cluster.members"}
 

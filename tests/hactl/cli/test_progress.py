@@ -65,7 +65,7 @@ def test_a_move_prints_its_steps_in_order_and_ends_with_the_result(monkeypatch):
         "n1 is releasing the volume",
         "waiting for a node to take the volume",
         "n2 is taking over the volume",
-        "volume v1 is served by n2 after",
+        "volume v1 is served by n2 after; `hactl history` has the client pause",
     ]
     assert "releasing" not in result.stdout
     assert seconds(result.output) == sorted(set(seconds(result.output)))

@@ -100,15 +100,62 @@ def recorded(daemon: dict[str, Any]) -> None:
 
 @pytest.mark.usefixtures("recorded")
 def test_each_entry_is_a_line() -> None:
-    heading, *lines = run("history").output.splitlines()
-    assert heading.split() == ["WHEN", "ID", "WHAT", "STALL", "DECIDED", "BY", "WHY"]
+    heading, *lines = run("history", "--verbose").output.splitlines()
+    assert heading.split() == ["WHEN", "ID", "WHAT", "PAUSE", "DECIDED", "BY", "WHY"]
     assert [" ".join(line.split()[3:]) for line in lines] == [
         "n1 lost - - silent for 900 ms",
         "n3 leads - - elected in term 5",
         "command move v1 n2 - alice on n1 -",
         "of a newer release - - ?",
-        "v1: n1 -> n2 1.9 s n3 n1 is overdue and revoked",
+        "v1: n1 -> n2 1.9 s n3 n1 stopped responding",
     ]
+
+
+def brief(daemon: dict[str, Any], *entries: dict[str, Any], options: tuple[str, ...] = ()) -> list[str]:
+    numbered = [{"unix_ms": NOW_MS, "cause": "", **each, "id": f"{number:010}"} for number, each in enumerate(entries)]
+    daemon["history"] = {"ok": True, "result": numbered}
+    lines = run("history", *options).output.splitlines()
+    assert max(map(len, lines)) <= 100
+    return [" ".join(line.split()[3:] if line[0].isdigit() else line.split()) for line in lines[1:]]
+
+
+def test_the_history_fits_on_one_screen_and_leaves_out_what_is_routine(daemon: dict[str, Any]) -> None:
+    revoked, back = ({"kind": "node", "node": "n1", "state": state} for state in ("revoked", "back"))
+    long = {"kind": "command", "command": f"set-volume v1 change={'x' * 200}", "by": "root on n1"}
+    assert brief(daemon, OTHERS[1], revoked, back, TAKEOVER, revoked, back, long) == [
+        "v1: n1 -> n2 1.9 s n1 stopped responding",
+        "n1 revoked - -",
+        "n1 back - -",
+        "set-volume v1 change=xxxxxx... - command by root on n1",
+        "--verbose lists 3 more",
+    ]
+    assert len(brief(daemon, *[TAKEOVER] * 50)) == 21
+    assert len(brief(daemon, *[TAKEOVER] * 50, options=("--since", "1h"))) == 50
+
+
+@pytest.mark.parametrize(
+    ("command", "by", "ago_ms", "why"),
+    [
+        ("set-drained n1 on=yes", "alice on n3", 900, "n1 is drained by alice on n3"),
+        ("drain", "bob on n1", -900, "n1 is drained by bob on n1"),
+        ("stop-node", "a systemd unit on n1", 0, "n1 is shutting down"),
+        ("drain", "bob on n2", 0, "n1 is drained"),
+        ("set-drained n1 on=yes", "alice on n3", DAY_MS, "n1 is drained"),
+    ],
+)
+def test_a_drain_names_its_user(daemon: dict[str, Any], command: str, by: str, ago_ms: int, why: str) -> None:
+    order = {"kind": "command", "command": command, "by": by, "unix_ms": NOW_MS - ago_ms}
+    move = TAKEOVER | {"cause": "n1 is on standby"}
+    assert brief(daemon, order, move, options=("--volume", "v1")) == [f"v1: n1 -> n2 1.9 s {why}"]
+    shown = json.loads(run("history", "--json").output)[-1]
+    assert (shown["cause"], shown["why"]) == (move["cause"], why)
+
+
+def test_the_client_pause_is_placed_among_the_steps(daemon: dict[str, Any], tmp_path: Path) -> None:
+    steps = [*TAKEOVER["steps"], step("address", "n2", DAY_MS + 40, DAY_MS + 100)]
+    daemon["history"] = {"ok": True, "result": [TAKEOVER | {"steps": steps, "stall_ms": 300}]}
+    assert "clients paused from 700 to 1000 ms" in run("history", "show", "3", "--html", str(tmp_path / "p")).output
+    assert "client pause, 300 ms" in (tmp_path / "p").read_text()
 
 
 @pytest.mark.usefixtures("recorded")

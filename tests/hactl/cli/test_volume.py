@@ -89,7 +89,7 @@ def test_an_unknown_volume_or_node_is_a_usage_error(daemon: dict[str, Any]) -> N
 
 def test_a_volume_show_has_every_member(daemon: dict[str, Any]) -> None:
     daemon["status"] = {"ok": True, "result": STATE}
-    output = run("volume", "show", "v1").output
+    output = run("volume", "show", "v1", "--verbose").output
     assert all(name in output for name in STATE["volumes"][0])
 
 
@@ -338,14 +338,46 @@ def test_a_move_or_start_waits_while_the_volume_is_in_transit(daemon, monkeypatc
     assert (result.exit_code, "is served by n2" in result.stdout) == (code, code == 0), result.output
 
 
+def test_a_move_tells_its_duration_from_the_client_pause(daemon, monkeypatch):
+    monkeypatch.setattr(change_commands, "MOVE_LEAST_S", 0)
+    monkeypatch.setattr(change_commands, "wait_for_volume", lambda *_: SimpleNamespace(name="v1", epoch=9))
+    answer(daemon, STATE)
+    entry = {"id": "a", "kind": "takeover", "unix_ms": 0, "cause": ""}
+    moves = [entry | {"epoch": epoch, "stall_ms": epoch * 100} for epoch in (8, 9)]
+    daemon.update(move={"ok": True, "result": {"target": "n2"}}, history={"ok": True, "result": moves})
+    assert run("volume", "move", "v1", "n2").stdout.endswith(" s, of which clients paused for 0.9 s\n")
+
+
 def shown(daemon: dict[str, Any], **fields: Any) -> list[str]:
     answer(daemon, {**STATE, "volumes": [{**VOLUME, **fields}]})
-    output = run("volume", "show", "v1").output
+    output = run("volume", "show", "v1", "--verbose").output
     assert not set(output) & set("=[]{}'"), output
     return [" ".join(line.split()) for line in output.splitlines()]
 
 
 NFS = {"known": 1, "back": 1, "awaited": [], "states": 2, "states_before": 0, "grace_left_s": 0}
+
+
+def test_volume_show_fits_on_one_screen_and_names_each_leg_once_as_it_was_typed(daemon: dict[str, Any]) -> None:
+    places = {"naa.1": ("n1", "complete"), "naa.2": ("n2", "complete"), "naa.3": ("n3", "witness")}
+    disks = [{"wwid": wwid, "node": node, "state": state, "reachable": True} for wwid, (node, state) in places.items()]
+    fields = {
+        "disks": disks,
+        "hosts": {disk["wwid"]: disk["node"] for disk in disks},
+        "nfs": NFS,
+        "exports": [f"/{number} 10.0.0.0/8(rw)" for number in range(300)],
+        "space": {"size_bytes": 8 << 30, "files_bytes": 1 << 30, "snapshots_bytes": 1 << 29, "free_bytes": 6 << 30},
+        "snapshots": {"count": 2, "used_bytes": 1 << 29, "free_bytes": 5 << 30, "evicted_unix_s": None},
+        "snapshot_schedule": "hourly=24",
+    }
+    answer(daemon, {**STATE, "volumes": [VOLUME | fields]})
+    rows = [disk | {"kind": "", "address": "", "network": None, "volume": "v1", "problems": []} for disk in disks]
+    daemon["disks"] = {"ok": True, "result": [row | {"device": "/dev/sdb"} for row in rows[:2]] + rows[2:]}
+    output = run("volume", "show", "v1").output
+    lines = [" ".join(line.split()) for line in output.splitlines()]
+    assert len(lines) <= 20 and max(map(len, output.splitlines())) <= 100
+    assert {"disks n1:/dev/sdb: complete", "n2:/dev/sdb: complete", "n3: mirror witness", "problems none"} <= {*lines}
+    assert output.count("free") == 1 and "naa." not in output and "epoch" not in output and "hourly=24" in output
 
 
 def test_volume_show_describes_nested_objects_in_words(daemon: dict[str, Any]) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fs.health import _blockers
 from fs.kernel import mountinfo
 from hactl.cli.hosts import blockers
 from hactl.doctor.rules import Weight, findings
@@ -21,6 +22,23 @@ def test_only_a_mount_on_another_directory_survives_in_a_container() -> None:
     host = mountinfo.parse(HOST)
     found = mountinfo.foreign_blockers(mountinfo.parse(CONTAINER), "8:18", mountinfo.covered(host, host[1]))
     assert [each.path for each in found] == ["/data"]
+
+
+def test_a_service_with_its_own_copy_of_the_export_tree_is_no_blocker(tmp_path, monkeypatch) -> None:
+    """systemd-udevd has a mount namespace of its own, which receives the mounts below /run."""
+    tree = (
+        "3 1 0:22 / /run rw - tmpfs tmpfs rw\n4 3 8:18 /export /run/hactl/nfs/v1/exports/1-a rw - ext4 /dev/sdb2 rw\n"
+    )
+    for pid, program, mounts in (("self", "", ""), ("7", "systemd-udevd", HOST + tree), ("8", "app", CONTAINER)):
+        (tmp_path / pid / "ns").mkdir(parents=True)
+        for name, text in {"comm": program, "mountinfo": mounts, "cgroup": "", "maps": "", "ns/mnt": ""}.items():
+            (tmp_path / pid / name).write_text(text)
+    monkeypatch.setattr(_blockers, "PROC", tmp_path)
+    monkeypatch.setattr(_blockers._device, "users_of", lambda *_, mounts: {})
+    host = mountinfo.parse(HOST + tree)
+    assert [*_blockers._processes(host, host[1], set())] == [
+        "app[8] (has it mounted on /data in its own mount namespace)"
+    ]
 
 
 def test_bind_mounts_and_mounts_below_the_volume_block_it() -> None:
