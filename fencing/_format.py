@@ -114,11 +114,13 @@ def format_volume(
     witness: str = "",
     both_legs: BothLegs | None = None,
     layer: Layer = nullcontext,
+    equal_bytes: Callable[[int], int] = lambda room: room,
     force: bool = False,
     say: Callable[[str], None] = lambda line: None,
 ) -> Label:
     """Destroy what is on whole disks and make them one volume; returns its label. `join`: for `new.stack`.
     `witness`: which of them is that of a mirror. Without `both_legs`, its first owner makes a full copy.
+    `equal_bytes` returns how much of the room of two legs must be equal before the `layer` is created.
 
     FormatRefused, DeviceBusy, ForeignOwner: nothing was changed on any of them. `force` is for disks that are not empty
     or that somebody outside this cluster has reserved; a volume that a node serves is refused in any case. `floor` and
@@ -158,10 +160,10 @@ def format_volume(
                 partition_disk(device, with_data=new.fstype != WITNESS_FS)
             if legs:
                 room = data_bytes(legs[0])
-                if both_legs and samples_differ(legs[0], legs[1], room):
+                if both_legs and samples_differ(legs[0], legs[1], equal_bytes(room)):
                     # Later, nothing could tell damage from old contents in a block that is allocated but unwritten.
                     say(f"erasing the old data on {some(legs)}, because the legs must be equal")
-                    zero_data(legs, say, end=LABEL_AREA_END + room)
+                    zero_data(legs, say, end=LABEL_AREA_END + equal_bytes(room))
                 with both_legs(legs, room) if both_legs else nullcontext(partition(legs[0], 2)) as data:
                     mkfs(data)
                 second = members.COMPLETE if both_legs else members.BLANK

@@ -32,7 +32,7 @@ PURE_HACTL = (
     "local_disks/paths", "volume/storage/mirror/deadline", "volume/storage/mirror/retries",
     "volume/state_machine", "volume/storage/erasure/rules", "api/status", "volume/changes/next_step",
     "local_disks/privacy", "problems", "cluster/problems", "volume/problems", "local_disks/problems",
-    "usage/tally", "usage/problems",
+    "usage/tally", "usage/problems", "volume/storage/mirror/scan",
     "config/storage_orders", "volume/storage/mirror/leg_choice", "config/editable", "cluster/config_changes/progress",
     *(f"backup/{name}" for name in ("catalog", "problems", "steps")),
     *(f"notify/{name}" for name in ("attempts", "evidence", "forms", "ledger", "message", "policy", "settings")),

@@ -46,7 +46,8 @@ class Annex:
     """A member and its replacement, which share one vote."""
     faults: Mapping[str, LegFault] = field(default_factory=dict)
     unequal_from: int = 0
-    """From this byte on, the legs of a new mirror may differ in blocks that were never written. 0 means nowhere."""
+    """From this byte on, the legs may differ in unused blocks. 0 means nowhere. Below a snapshot pool, that is
+    permanent, and only makes 0.5.0 equalize them."""
     scheduled_from_unix_s: int = 0
     compared_unix_s: int = 0
     differing_bytes: int = 0
@@ -57,6 +58,8 @@ class Annex:
     compare_from: int = 1
     """A comparison is due from this byte on. 0 means that none is. Releases up to 0.4.0 did not verify their copies
     and did not store this field, so its default makes the next owner compare everything."""
+    compare_next: tuple[tuple[int, int], ...] = ()
+    """The ranges that are due, if a comparison does not take them in ascending order. `compare_from` covers them."""
     returned_unix_s: Mapping[str, int] = field(default_factory=dict)
     """When each leg came back without proof of its continuity, since the legs were last known to be equal."""
     unverified: tuple[tuple[int, int], ...] = ()
@@ -108,6 +111,7 @@ def from_json(text: str | bytes) -> Annex:
             differing_at=tuple(map(int, found["differing_at"])),
             suspect=tuple(map(str, found["suspect"])),
             returned_unix_s={wwid: int(unix_s) for wwid, unix_s in found["returned_unix_s"].items()},
+            compare_next=tuple((int(start), int(end)) for start, end in found.get("compare_next", ())),
             unverified=tuple((int(start), int(end)) for start, end in found["unverified"]),
             **{name: int(found[name]) for name in _NUMBERS},
         )

@@ -56,7 +56,7 @@ def noted(label: Label, **values: Any) -> Label:
 
 def known_equal(label: Label) -> Label:
     """The legs were found equal, or one of them is about to get a full copy of the other."""
-    label = noted(label, compare_from=0, unequal_from=0)
+    label = noted(label, compare_from=0, compare_next=(), unequal_from=0)
     return noted(label, differing_bytes=0, differing_at=(), suspect=(), returned_unix_s={})
 
 

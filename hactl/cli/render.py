@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from hactl.protocol.placement import Explanation, Succession
     from hactl.protocol.status import (
         ClusterStatus,
+        ComparisonStatus,
         LogLine,
         MemberStatus,
         VolumeStatus,
@@ -66,6 +67,7 @@ def status(state: ClusterStatus, *, verbose: bool = False) -> str:
         "\n".join([listed, *reclaiming(state.volumes), *delaying(state.volumes)]),
         *[f"volume {each.name}: {each.change.what}" for each in state.volumes if each.change],
         *[f"volume {each.name}: its data is on both {' and '.join(each.data_on)}" for each in _mirrored(state)],
+        *[f"volume {each.name}: {text}" for each in state.volumes if (text := comparing(each.comparison))],
         *[f"volume {volume.name}: {snapshot_summary(volume)}" for volume in state.volumes if volume.snapshots],
         nodes(state, brief=not verbose),
         *([witness(state.witness)] if state.witness else []),
@@ -91,6 +93,18 @@ def _mirrored(state: ClusterStatus) -> list[VolumeStatus]:
     """The label of a volume that is down may be outdated, as it is after a restore."""
     known = (volume for volume in state.volumes if volume.state != VolumeState.DOWN)
     return [volume for volume in known if len(volume.data_on) == 2 and not volume.needs]
+
+
+def comparing(comparison: ComparisonStatus | None) -> str | None:
+    if comparison is None or comparison.percent is None:
+        return None
+    work = "the first comparison" if comparison.equalizing else "a comparison"
+    return f"{work} of its legs is running: {compared(comparison.percent, comparison.left_s)}"
+
+
+def compared(percent: int, left_s: int | None) -> str:
+    left = "" if not left_s else f"{left_s // 3600} h" if left_s % 3600 == 0 else f"{left_s // 60} min"
+    return f"{percent}% is compared" + (left and f", about {left} left")
 
 
 def snapshot_summary(volume: VolumeStatus, *, with_free: bool = True) -> str:

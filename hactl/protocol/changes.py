@@ -164,6 +164,7 @@ class Cancelled(FromAnyRelease):
 class Compared(FromAnyRelease):
     running: bool
     percent: int = 0
+    left_s: int | None = None
     differing_bytes: int | None = None
     """It is None unless the comparison has reached the end."""
 

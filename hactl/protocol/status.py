@@ -141,6 +141,8 @@ class UnreadableBlock(Payload):
 class ComparisonStatus(Payload):
     every_days: int = 0
     percent: int | None = None
+    left_s: int | None = None
+    overdue: bool = False
     equalizing: bool = False
     ended_unix_s: int | None = None
     differing_bytes: int | None = None

@@ -90,7 +90,7 @@ def images(lab):
 @pytest.mark.parametrize("options", ["--snapshots", "--fs ext4", "--fs xfs --accept-risk"])
 def test_a_new_mirror_keeps_a_good_copy_and_a_wipe_leaves_only_zeros(lab, images, options):
     n1, free = lab.hosts["n1"], slice(300 * MIB, 302 * MIB)
-    if is_used := options == "--snapshots":
+    if is_used := options == "--fs ext4":
         overwrite(images[1], 20 * MIB, os.urandom(20 * MIB))
     slow_down = "until hactl volume set-mirror v2 --copy-mb-s 1 2>/dev/null; do sleep 0.2; done"
     print(added := n1.sh(f"{ADD} {options} --reuse-name 2>&1 && {slow_down}", timeout_s=180))
@@ -103,14 +103,15 @@ def test_a_new_mirror_keeps_a_good_copy_and_a_wipe_leaves_only_zeros(lab, images
     first = SERVERS.index(min(row for row in second(lab)["hosts"].items() if row[1] != "n3")[1])
     overwrite(images[first], images[first].read_bytes().index(SECRET.encode()), b"damaged")
     overwrite(images[1], free.start, os.urandom(free.stop - free.start))
-    assert second(lab)["comparison"]["equalizing"]
+    has_pool = options == "--snapshots"  # It needs no equal blocks before it allocates them.
+    assert second(lab)["comparison"]["equalizing"] != has_pool
     primary.sh("hactl volume set-mirror v2 --copy-mb-s 100; hactl volume compare v2; [ $? = 5 ]", timeout_s=120)
     wait_until(lambda: second(lab)["comparison"]["affected"], "the name of the file", every_s=1)
     print(comparison := second(lab)["comparison"])
     assert comparison["differing_bytes"] == 4096 and ("xfs" in options or "/export/file" in comparison["affected"][0])
     one, other = (image.read_bytes() for image in images)
     is_kept, is_equalized = SECRET.encode() in (other, one)[first], one[free] == other[free]
-    assert is_kept and is_equalized
+    assert is_kept and is_equalized != has_pool
 
     n1.sh("hactl volume stop v2", timeout_s=90)
     if is_used:

@@ -2,7 +2,7 @@
 
 md sets a chunk's bit on all legs before it writes there, and keeps it while a leg is missing. The leg that was missing
 has bits of its own, for what was under way or in its cache when it failed. What either bitmap has is copied. A new leg
-gets all bits, so the next owner continues its copy.
+gets the bits of all used blocks, so the next owner continues its copy.
 
 md's own word that a copy is finished proves nothing, because it skips what it could not read. Every copy therefore has
 a limit, which `hactl/volume/storage/mirror/copies.py` raises as it verifies the data.
@@ -20,6 +20,7 @@ from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import flush
 from fs.mount.mirror._shield import Shield
 from fs.mount.mirror.model import CLEAR_S, NEVER_S, Extent, Marks, may_start_copy
+from fs.mount.mirror.used import UsedBlocks
 
 
 @dataclass(slots=True)
@@ -63,9 +64,10 @@ class Copier:
             chunks |= array.area.read(f"/dev/{member.removeprefix('dev-')}", bitmap)
         return Marks(bitmap, chunks)
 
-    def mark_all(self) -> None:
+    def mark(self, used: UsedBlocks) -> None:
+        chunks = used.chunks(self._array.bitmap)
         with self._array.frozen():
-            self._mark_missed(self._array.bitmap.everything)
+            self._mark_missed(chunks)
 
     def pin_marks(self) -> None:
         """Counts the recent writes as missed by the absent legs, or md would clear their bits when it stops."""
@@ -88,8 +90,10 @@ class Copier:
         if self._array.get("bitmap/time_base") not in ("", seconds):  # An interrupted growth leaves no bitmap.
             self._array.put("bitmap/time_base", seconds)
 
-    def attach(self, wwid: str, disk: str, unverified: Iterable[Extent]) -> Marks:
-        """The leg gets every write from now on. Returns what must be copied to it. The limit of the copy is 0."""
+    def attach(self, wwid: str, disk: str, unverified: Iterable[Extent], is_marked: bool = False) -> Marks:
+        """The leg gets every write from now on. Returns what must be copied to it. The limit of the copy is 0.
+
+        A leg without a bitmap gets everything, unless it `is_marked`: the caller has marked all that it needs."""
         array = self._array
         self._shield.insert()
         with array.changing, array.frozen():
@@ -97,7 +101,8 @@ class Copier:
             array.put("sync_max", 0)
             leg, (bitmap, missed) = array.layers.make(wwid, disk), self.marks()
             # With the last chunk marked, md cannot finish before the limit is lifted.
-            missed |= array.area.read(leg, bitmap) | bitmap.covering([*unverified, (bitmap.size - 1, bitmap.size)])
+            missed |= bitmap.covering([*unverified, (bitmap.size - 1, bitmap.size)])
+            missed |= 0 if is_marked else array.area.read(leg, bitmap)
             self._mark_missed(missed)
             array.area.write(leg, bitmap, missed)
             taken = {array.get(f"{member}/slot") for member in array.members()}

@@ -23,7 +23,7 @@ import struct
 import threading
 import time
 from collections.abc import Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from io import FileIO
 from pathlib import Path
 
@@ -37,11 +37,12 @@ from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._bitmaps import BITMAP_AT, flush
 from fs.mount.mirror._copier import Copier
 from fs.mount.mirror._layers import is_intact, remove_mapped
-from fs.mount.mirror._reader import LegReader
+from fs.mount.mirror._reader import LegReader, in_background
 from fs.mount.mirror._scrub import cancel_scrub
 from fs.mount.mirror._shield import Shield
 from fs.mount.mirror._watch import DeviceWatch, connection_states
 from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo, leg_order
+from fs.mount.mirror.used import UsedBlocks
 from fs.mount.thin._owners import LayeredOwners
 from fs.shared import _dm
 from fs.shared._libc import read_text
@@ -73,7 +74,8 @@ class MirrorDevice:
         self.shield = Shield(array)
         self.copier = Copier(array, self.shield)
         self.reader = LegReader(array, scratch=range(self._records_bytes - _SCRATCH_BYTES, self._records_bytes))
-        self.bad_blocks = BadBlocks(array=array, owners=LayeredOwners(self.data), records_bytes=self._records_bytes)
+        self._owners = LayeredOwners(self.data)
+        self.bad_blocks = BadBlocks(array=array, owners=self._owners, records_bytes=self._records_bytes)
 
     @staticmethod
     def prepare(volume: str) -> None:
@@ -277,6 +279,15 @@ class MirrorDevice:
     def data_extent(self) -> Extent:
         """Returns the file system's part of the mirrored area."""
         return self._records_bytes, self._records_bytes + self.data_bytes()
+
+    def skips_unused(self) -> bool | None:
+        """Returns whether a snapshot pool makes each block equal on the legs when it allocates it, so that unused ones
+        need no copy and no comparison. Returns None until the volume is mounted."""
+        return self._owners.zeroes_new_blocks()
+
+    def find_used(self) -> Future[UsedBlocks]:
+        """The result has every block whose first write was complete before this call."""
+        return in_background(lambda: self._owners.used_blocks(self._records_bytes))
 
     def idle(self) -> bool:
         """Returns whether md is not copying, and the legs that are in sync need no resynchronization."""

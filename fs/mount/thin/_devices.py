@@ -82,11 +82,16 @@ class PoolDevices:
         return run(self.volume, *argv, next_action=REPAIR, progress=lambda: io_done([self.storage]))
 
     def load_pool(self, layout: PoolLayout, *, writable: bool = True) -> None:
-        """A mirror's guard does not hold a failed discard, so none is passed down."""
+        """A mirror's guard does not hold a failed discard, so none is passed down. The pool zeroes each new block,
+        because the legs of a mirror may differ in unused ones."""
         data = self._load("data", self._linear(layout, layout.data), writable)
-        features = ["skip_block_zeroing", "no_discard_passdown", *["read_only"] * (not writable)]
+        features = ["no_discard_passdown", *["read_only"] * (not writable)]
         table = f"thin-pool {self.path('meta')} {data} {layout.sectors(1)} 0 {len(features)} {' '.join(features)}"
         self._load("pool", [(layout.sectors(length(layout.data)), table)], True)  # Its table cannot be read-only.
+
+    def zeroes_new_blocks(self) -> bool:
+        """A pool that 0.5.0 has activated does not, until the volume moves."""
+        return "skip_block_zeroing" not in _dm.first_target(self._prefix + "pool")[1]
 
     def load_volume(self, layout: PoolLayout, device: int, *, writable: bool = True) -> str:
         path = self._load("volume", self._thin(layout, device), writable)

@@ -1,12 +1,15 @@
-"""Says what the unreadable or differing blocks of a mirror belong to, if the snapshot layer may lie on it."""
+"""Says what the blocks of a mirror belong to, if the snapshot layer may lie on it."""
 
 from __future__ import annotations
 
+import errno
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection
 
+from fs.mount.mirror._bitmaps import flush
 from fs.mount.mirror._block_owners import BlockOwners
+from fs.mount.mirror.used import UsedBlocks
 from fs.mount.thin._pool import ACTIVE, ThinPool
 from fs.mount.thin.layout import index_in
 
@@ -25,6 +28,20 @@ class LayeredOwners(BlockOwners):
     def unused_finder(self, offsets: Collection[int]) -> Callable[[], set[int]] | None:
         pool = ACTIVE.get(self.device)
         return (lambda: _unmapped(pool, offsets)) if pool else super().unused_finder(offsets)
+
+    def zeroes_new_blocks(self) -> bool | None:
+        if pool := ACTIVE.get(self.device):
+            return pool.devices.zeroes_new_blocks()
+        return None if self._mount() is None else False
+
+    def used_blocks(self, start: int) -> UsedBlocks:
+        """The storage begins at `start`. The flush makes the pool map each block that it has written."""
+        if (pool := ACTIVE.get(self.device)) is None:
+            raise OSError(errno.ECANCELED, "the snapshot pool has been stopped")
+        flush(pool.devices.path("volume"))
+        mapped = pool.metadata.mapped()
+        layout = pool.catalog.layout  # The pool may have grown meanwhile.
+        return UsedBlocks(start=start, block_bytes=layout.block_bytes, flags=layout.spread(mapped))
 
 
 def _data_blocks(pool: ThinPool, offsets: Collection[int]) -> dict[int, int]:

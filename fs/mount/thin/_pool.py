@@ -99,6 +99,8 @@ class ThinPool:
         """Erases the storage. The pool is not active afterwards."""
         layout = PoolLayout.new(size_bytes(devices.storage))
         devices.erase_superblock(layout)
+        if rest := size_bytes(devices.storage) % layout.block_bytes:  # The legs of a mirror must be equal there too.
+            write_direct(devices.storage, layout.blocks * layout.block_bytes, bytes(rest))
         try:
             devices.load_metadata(layout)
             devices.load_pool(layout)

@@ -44,6 +44,12 @@ def reserved_bytes(size_bytes: int) -> int:
     return reserved_blocks(size_bytes // block_bytes, block_bytes) * block_bytes
 
 
+def head_bytes(size_bytes: int) -> int:
+    """Returns how much of a new pool lies in front of its data."""
+    layout = PoolLayout.new(size_bytes)
+    return layout.data[0][0] * layout.block_bytes
+
+
 def length(extents: Iterable[Extent]) -> int:
     return sum(count for _, count in extents)
 
@@ -97,6 +103,15 @@ class PoolLayout:
 
     def sectors(self, blocks: int) -> int:
         return blocks * self.block_bytes >> 9
+
+    def spread(self, data_flags: bytes) -> bytes:
+        """Takes a byte for each data block, and returns one for each block of the storage. Missing ones are 0, and
+        the blocks outside of the data get 1."""
+        flags, done = bytearray(b"\1") * self.blocks, 0
+        for first, count in self.data:
+            flags[first : first + count] = data_flags[done : done + count].ljust(count, b"\0")
+            done += count
+        return bytes(flags)
 
     def grown(self, size_bytes: int) -> PoolLayout:
         """Appends to the metadata and the data, so no block moves. Raises ValueError."""

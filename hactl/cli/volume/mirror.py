@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.disks.orders import WantedChange, checked_luns
@@ -140,7 +141,7 @@ def volume_compare(name: str, cancel: bool) -> None:
     last = wait_until(
         lambda now: not now.running,
         read=lambda: ask("show"),
-        show=lambda now: f"{now.percent}% is compared",
+        show=lambda now: render.compared(now.percent, now.left_s),
         what=f"volume {name}",
         timeout_s=math.inf,
         slowly=lambda _: True,

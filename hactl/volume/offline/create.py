@@ -14,6 +14,7 @@ from fencing.label import Label, VolumeSettings
 from fs._units import Units
 from fs.errors import FsError
 from fs.mount._file_system import Assembly, both_legs, new_layer, prepare_host
+from fs.mount.thin.layout import head_bytes
 from fs.nfs._server import require_security as require_of_node
 from fs.rules.syntax import rules_of
 from fs.stack import KINDS, Stack
@@ -81,6 +82,7 @@ def create_volume(
         witness=witness,
         both_legs=legs,
         layer=partial(new_layer, new.volume, new.fstype) if new.thin else nullcontext,
+        equal_bytes=head_bytes if new.thin else lambda room: room,
         force=overwrite,
         say=say,
     )

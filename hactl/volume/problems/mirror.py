@@ -46,6 +46,14 @@ LEGS_DIFFERENT = ProblemKind(
     "HactlMirrorLegsDiffer",
     harm=Harm.DAMAGE,
 )
+COMPARISON_OVERDUE = ProblemKind(
+    "comparison-overdue",
+    WARNING,
+    "No comparison of the legs has ended for two intervals of its schedule.",
+    "wait for the comparison that is running; if none is, see `journalctl -u hactld` on the primary",
+    "manual/mirrors.md#compare-the-legs",
+    hidden_by=("single-copy", "mirror-degraded", "blocks-unreadable"),
+)
 BLOCKS_UNREADABLE = ProblemKind(
     "blocks-unreadable",
     CRITICAL,
@@ -69,6 +77,8 @@ def sickness(scene: VolumeScene) -> Iterator[Problem]:
         )
     if (found := volume.comparison) and (found.suspect or found.differing_bytes):
         yield _difference(volume, found)
+    elif found and found.overdue and not volume.unreadable:
+        yield COMPARISON_OVERDUE(f"its legs have not been compared for more than {2 * found.every_days} days")
     if owners := [block.owner for block in volume.unreadable]:
         yield BLOCKS_UNREADABLE(f"no leg can read {_listed(owners)}", _rescue(volume))
 

@@ -123,8 +123,9 @@ class AdministeredCluster(Cluster):
             if not self.owner():
                 continue
             if self.is_settled() and leg_choice.is_servable(self._found()):
-                first, second = (self.arrays[wwid].chunks for wwid in members.legs(self.owner().recorded))
-                assert first == second, "the legs differ"
+                first, second = (self.arrays[wwid] for wwid in members.legs(self.owner().recorded))
+                used = self.in_use(first, second)
+                assert all(first.chunks[chunk] == second.chunks[chunk] for chunk in used), "the legs differ"
                 return
             self._follow_advice(self.owner())
         raise AssertionError("no recovery")

@@ -110,7 +110,7 @@ class Checker:
         working = (leg.wwid for leg in legs if not (leg.has_failed or leg.is_cut or leg.is_gone))
         arrays = [self.world.arrays[wwid] for wwid in working if wwid in complete]
         if not self.may_differ and all(array.unit.may_write(node.nexus) for array in arrays):
-            for chunk in CHUNKS:
+            for chunk in self.world.in_use(*arrays):
                 contents = {array.chunks[chunk] for array in arrays if chunk not in array.unreadable}
                 assert len(contents) < 2, "the legs differ after a resynchronization"
 

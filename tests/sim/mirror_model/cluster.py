@@ -3,6 +3,7 @@
 import logging
 from collections import Counter
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import lru_cache
 from unittest.mock import patch
 
@@ -41,6 +42,8 @@ class Cluster(Scheduler):
         all_of = {wwid: MirrorMember(1, state) for wwid, state in states}
         copy_mb_s = self.random.choice((4, 12, 100, 100))
         self.first = members.with_members(label_for(self.WWIDS[0]), all_of, data_bytes=1, copy_mb_s=copy_mb_s)
+        self.has_pool = seed % 4 == 2
+        self.first = replace(self.first, thin=self.has_pool)
         self.arrays = {wwid: Array(FakeLogicalUnit(name=wwid)) for wwid in all_of}
         self.arrays[self.WWIDS[0]].chunks = dict.fromkeys(CHUNKS, frozenset())
         for array in self.arrays.values():
@@ -48,6 +51,11 @@ class Cluster(Scheduler):
         self.nodes = [Node(self, number) for number in (1, 2, 3)]
         self.hosts = dict(zip(self.arrays, self.nodes, strict=True))
         """LUNs with the same value fail together."""
+
+    def in_use(self, *arrays):
+        """A pool maps the chunks that clients have written, and the legs may differ in all others."""
+        written = (chunk for chunk in CHUNKS if any(max(array.chunks[chunk], default=0) > 0 for array in arrays))
+        return list(written if self.has_pool else CHUNKS)
 
     def writes_ended(self, wwid):
         return not self.arrays[wwid].late_writes

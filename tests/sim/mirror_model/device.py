@@ -2,8 +2,9 @@
 
 from fs.mount.mirror._copier import Copier
 from fs.mount.mirror.model import LegCondition, LegIo, leg_order
+from fs.mount.mirror.used import UsedBlocks
 
-from .disks import CHUNKS, bitmap_for
+from .disks import CHUNK_BYTES, CHUNKS, bitmap_for
 from .legs import READ, Layers, failure
 from .md import Md, Member
 from .reader import BadBlocks, Reader
@@ -58,6 +59,20 @@ class Kernel:
 
     def data_extent(self):
         return 0, bitmap_for(self.size).size
+
+    def skips_unused(self):
+        return True
+
+    def find_used(self):
+        """Clients continue to write while the pool's metadata is read."""
+
+        def read():
+            used = self.world.in_use(*(self.world.arrays[member.leg.wwid] for member in self.md.sources()))
+            self.world.sleep(self.world.random.choice((0, 1, 1, 5)))
+            self.world.counts["unused chunks skipped"] += len(CHUNKS) - len(used)
+            return UsedBlocks(block_bytes=CHUNK_BYTES, flags=bytes(chunk in used for chunk in CHUNKS))
+
+        return self.reader.in_background(read)
 
     def idle(self):
         return self.array.idle() and not self.array.resyncing()

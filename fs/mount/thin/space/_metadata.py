@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import IO
 
 from fs.mount.thin._devices import PoolDevices
-from fs.mount.thin.catalog import Catalog, PoolState
+from fs.mount.thin.catalog import FILLERS, Catalog, PoolState
 from fs.mount.thin.space.rules import Sharing
 
 
@@ -83,15 +83,30 @@ class MetadataReader:
 
     def count(self, catalog: Catalog) -> Sharing:
         devices: Sequence[int] = (catalog.live, *catalog.devices.values())
-        program = (sys.executable, "-P", "-m", "fs.mount.thin.space._sharing", self._devices.path("meta"))
-        with self.reserved() as place, self.output(*program, *map(str, (place, *devices))) as printed:
-            text = printed.read()
+        with self.reserved() as place:
+            text = self._read_trees("count", place, devices)
         data, metadata = (
             {frozenset(device for n, device in enumerate(devices) if int(mask) >> n & 1): part[mask] for mask in part}
             for part in json.loads(text)
         )
         return Sharing(devices=tuple(devices[1:]), data=data, metadata=metadata)
 
+    def mapped(self) -> bytes:
+        """Returns a byte for each data block up to the last mapped one, which is 1 if a file system has the block.
+        A copy relies on the result, so the checksums are verified first."""
+        with self.reserved() as place:
+            self._check()
+            return self._read_trees("mapped", place, FILLERS)
+
     def check(self) -> None:
-        with self.reserved(), self.output("/usr/sbin/thin_check", "-q", "-m", self._devices.path("meta")) as printed:
+        with self.reserved():
+            self._check()
+
+    def _check(self) -> None:
+        with self.output("/usr/sbin/thin_check", "-q", "-m", self._devices.path("meta")) as printed:
             printed.read()
+
+    def _read_trees(self, verb: str, place: int, devices: Sequence[int]) -> bytes:
+        program = (sys.executable, "-P", "-m", "fs.mount.thin.space._sharing", verb, self._devices.path("meta"))
+        with self.output(*program, *map(str, (place, *devices))) as printed:
+            return printed.read()

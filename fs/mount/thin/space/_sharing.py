@@ -1,4 +1,7 @@
-"""A process that counts which snapshots share which blocks: `python -m ... METADATA SUPERBLOCK LIVE SNAPSHOT...`.
+"""A process that reads which devices have which blocks: `python -m ... VERB METADATA SUPERBLOCK DEVICE...`.
+
+The verb `count` counts what the snapshots share, and takes the live device first. The verb `mapped` marks the blocks of
+all devices but the named ones.
 
 thin_ls(8) says only what each snapshot has alone, and it reads a shared tree once for each. This reads the leaves only
 where the trees differ. The format is that of Linux's drivers/md/dm-thin-metadata.c and persistent-data/dm-btree.c.
@@ -21,6 +24,8 @@ _BLOCK_BYTES, _MAPPING_ROOT, _LEAF = 4096, 320, 2
 _HEADER = struct.Struct("<4xIQIII4x")
 """The flags, the node's own place, its entries, its capacity, and the size of a value."""
 _WINDOW, _DEPTH_MAX, _LIVE = 1 << 14, 8, 1
+_TIME_BITS = 24
+"""The value of a leaf has the data block above these bits."""
 
 
 class TreeNode(NamedTuple):
@@ -55,11 +60,27 @@ def _leaves(node: Callable[[int], TreeNode], root: int) -> Iterator[tuple[int, i
     raise ValueError("a mapping tree is too deep")
 
 
+def _roots(node: Callable[[int], TreeNode], top: int) -> dict[int, int]:
+    return {key: root for _, leaf in _leaves(node, top) for key, root in zip(*node(leaf)[1:], strict=True)}
+
+
+def mapped(node: Callable[[int], TreeNode], top: int, ignored: Sequence[int]) -> bytearray:
+    """Returns a byte for each data block up to the last mapped one. A shared leaf is read once."""
+    roots = (root for device, root in _roots(node, top).items() if device not in ignored)
+    flags = bytearray()
+    for leaf in sorted({leaf for root in roots for _, leaf in _leaves(node, root)}):
+        values = node(leaf).values
+        flags += bytes(max((max(values, default=-1) >> _TIME_BITS) + 1 - len(flags), 0))
+        for value in values:
+            flags[value >> _TIME_BITS] = 1
+    return flags
+
+
 def count(node: Callable[[int], TreeNode], top: int, devices: Sequence[int]) -> tuple[Counter[int], Counter[int]]:
     """Returns the numbers of data blocks and of leaves that the first device lacks, by a bit mask of their devices.
 
     Devices share a block only at the same key, so the keys are taken in windows, which bounds the memory."""
-    roots = {key: root for _, leaf in _leaves(node, top) for key, root in zip(*node(leaf)[1:], strict=True)}
+    roots = _roots(node, top)
     trees = {1 << number: _leaves(node, roots[device]) for number, device in enumerate(devices) if device in roots}
     ahead, last = {bit: next(tree, None) for bit, tree in trees.items()}, dict[int, int]()
     data, metadata, start = Counter[int](), Counter[int](), 0
@@ -93,7 +114,7 @@ def _owners(node: Callable[[int], TreeNode], masks: dict[int, int], start: int) 
     return iter(owners.values())
 
 
-def main(metadata: str, superblock: str, *devices: str) -> None:
+def main(verb: str, metadata: str, superblock: str, *devices: str) -> None:
     disk, buffer = os.open(metadata, os.O_RDONLY | os.O_DIRECT), mmap.mmap(-1, _BLOCK_BYTES)
 
     def read(place: int) -> bytes:
@@ -103,7 +124,11 @@ def main(metadata: str, superblock: str, *devices: str) -> None:
 
     (top,) = struct.unpack_from("<Q", read(int(superblock)), _MAPPING_ROOT)
     node = lru_cache(1024)(lambda place: parse(read(place), place))
-    json.dump(count(node, top, [int(device) for device in devices]), sys.stdout)
+    numbers = [int(device) for device in devices]
+    if verb == "mapped":
+        sys.stdout.buffer.write(mapped(node, top, numbers))
+    else:
+        json.dump(count(node, top, numbers), sys.stdout)
 
 
 if __name__ == "__main__":

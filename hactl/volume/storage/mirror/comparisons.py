@@ -1,7 +1,8 @@
 """Compares the two complete legs of a mirror, and records the result in the label's annex.
 
-The annex says from where a comparison is due, so it continues after a restart of hactld and on the next primary. The
-first one of a new mirror also makes its unused blocks equal.
+The annex says which ranges are due, so a comparison continues after a restart of hactld and on the next primary. The
+first one of a new mirror also makes its unused blocks equal. Below a snapshot pool, unused blocks are skipped instead,
+and may differ permanently.
 """
 
 from __future__ import annotations
@@ -10,17 +11,18 @@ import logging
 import math
 from collections.abc import Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, field
 
 from fencing.label import Label
 from fencing.mirror import members
 from fs.mount.mirror.model import BLOCK_BYTES, BlockState
+from fs.mount.mirror.used import UsedBlocks
 from hactl.protocol.changes import Compared
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import window_bytes
 from hactl.volume.storage.mirror.equalization import Equalization
 from hactl.volume.storage.mirror.keeper import MirrorKeeper
 from hactl.volume.storage.mirror.rescue import LOST_MAX
+from hactl.volume.storage.mirror.scan import Scan
 from nodewatch._host import NOTICE
 
 _log = logging.getLogger(__name__)
@@ -29,42 +31,8 @@ NOTE_PROGRESS_BYTES = 1 << 30
 DAY_S = 86400
 REST_S = 3.0
 """Nothing is scheduled for this long after the volume has started here, or has made way for other work."""
-NAMED_MAX = 16
-"""The annex keeps the first block of so many differing ranges."""
-_IDLE_BYTES = 1 << 20
-"""A new mirror with less I/O during a window is compared without rests."""
-_FIRST_WINDOW_BYTES, _WINDOW_S = 16 << 20, 2.0
-"""Windows grow and shrink so that one takes about this long, because a comparison rests only between them."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Scan:
-    """One pass over the legs. Offsets are bytes of the mirrored area."""
-
-    branch: object
-    """The label begins a new branch whenever a leg is dropped, which makes the pass worthless."""
-    position: int
-    length: int = _FIRST_WINDOW_BYTES
-    end: int = 0
-    """The end of the window that is being read or rechecked."""
-    reading: Future[list[int]] | None = None
-    began_s: float = 0.0
-    next_s: float = 0.0
-    used_bytes: int = 0
-    """The volume's own I/O on the legs, up to the end of the last window."""
-    equalization: Equalization | None = None
-    doubtful: list[int] = field(default_factory=list)
-    differing_bytes: int = 0
-    differing_at: list[int] = field(default_factory=list)
-
-    def add(self, offsets: list[int]) -> None:
-        self.differing_bytes += len(offsets) * BLOCK_BYTES
-        firsts = sorted(set(offsets) - {offset + BLOCK_BYTES for offset in offsets})
-        self.differing_at = [*self.differing_at, *firsts][:NAMED_MAX]
-
-
-def _due_from(label: Label) -> int:
-    return min(filter(None, (label.annex.compare_from, label.annex.unequal_from)), default=0)
+RETRY_S = 60.0
+"""The next attempt waits for this long if the pool cannot say which blocks are in use."""
 
 
 class Comparisons:
@@ -75,40 +43,70 @@ class Comparisons:
         self.owners: Mapping[int, str] = {}
         """What the differing blocks of the annex belong to."""
         self._naming: Future[dict[int, str]] | None = None
-        self._scan: Scan | None = None
         self._is_requested = self._is_queued = False
+        self._skips_unused: bool | None = None
         self._result: int | None = None
         self._rest_until_s: float | None = None
+        self._retry_s = 0.0
+        self._forget_scan()
+
+    def _forget_scan(self) -> None:
+        self._finding: tuple[object, Future[UsedBlocks]] | None = None
+        """The used blocks for the next scan, and the branch of the label in which they were asked for."""
+        self._scan: Scan | None = None
+        self._reading: Future[list[int]] | None = None
+        self._ended_s: list[float] = []
+        """It gets the time at which the reading has ended."""
+        self._equalization: Equalization | None = None
+        self._doubtful: list[int] = []
 
     @property
     def percent(self) -> int | None:
-        scan, size = self._scan, self.keeper.handle.proposed.data_bytes
-        return None if scan is None else min(100 * scan.position // max(size, 1), 99)
+        return scan.percent if (scan := self._scan) else None
+
+    @property
+    def left_s(self) -> int | None:
+        return scan.left_s if (scan := self._scan) else None
+
+    @property
+    def is_equalizing(self) -> bool:
+        label = self.keeper.handle.proposed
+        return bool(label.annex.unequal_from) and (not label.thin or self._skips_unused is False)
+
+    @property
+    def is_overdue(self) -> bool:
+        """No comparison has ended for two intervals of the schedule."""
+        label, unix_s = self.keeper.handle.proposed, self.keeper.handle.ports.unix_s()
+        passed_s = unix_s - (label.annex.scheduled_from_unix_s or unix_s)
+        return members.is_whole(label) and 0 < 2 * label.compare_days * DAY_S < passed_s
 
     @property
     def is_idle(self) -> bool:
         label = self.keeper.handle.proposed
-        is_due = _due_from(label) and members.is_whole(label)
+        is_due = (label.annex.compare_from or (label.annex.unequal_from and not self._skips_unused)) != 0
         is_queued = self._is_queued and not self._is_requested
-        return (is_queued or not is_due) and self.owners.keys() == set(label.annex.differing_at)
+        is_waiting = is_queued or not (is_due and members.is_whole(label))
+        return is_waiting and self.owners.keys() == set(label.annex.differing_at)
 
     def followed(self) -> Compared:
         """Returns what `hactl volume compare` sees. A comparison that is waiting for its turn counts as running."""
-        scan, label = self._scan, self.keeper.handle.proposed
-        if (label.annex.compare_from and members.is_whole(label)) or scan:
-            return Compared(running=not self.keeper.rescue.lost, percent=(scan and self.percent) or 0)
+        label, is_stuck = self.keeper.handle.proposed, self.keeper.rescue.lost or self._retry_s
+        if (label.annex.compare_from and members.is_whole(label)) or self._scan:
+            return Compared(running=not is_stuck, percent=self.percent or 0, left_s=self.left_s)
         return Compared(running=False, differing_bytes=self._result)
 
     def request(self) -> None:
         """A background comparison starts again, because the result must cover the present."""
         if not (self._is_requested and self.followed().running):
-            self._scan, self._result, self._is_requested = None, None, True
-            self._note(compare_from=1)
+            self._forget_scan()
+            self._result, self._is_requested, self._retry_s = None, True, 0.0
+            self._note(compare_from=1, compare_next=())
 
     def cancel(self) -> None:
         """The schedule then counts from now, or it would start the next comparison at once."""
-        self._scan, self._result, self._is_requested = None, None, False
-        self._note(compare_from=0, scheduled_from_unix_s=int(self.keeper.handle.ports.unix_s()))
+        self._forget_scan()
+        self._result, self._is_requested = None, False
+        self._note(compare_from=0, compare_next=(), scheduled_from_unix_s=int(self.keeper.handle.ports.unix_s()))
 
     def make_way(self) -> None:
         """Leaves the disks to other work for a while."""
@@ -132,84 +130,115 @@ class Comparisons:
             _log.log(NOTICE, line, label.volume, action)
         self._name_differences(label)
         if self._scan and self._scan.branch != label.annex.history[-1:]:
-            self._scan = None
+            self._forget_scan()
+        if self._scan is None:  # A scan keeps the kind with which it has begun.
+            self._skips_unused = label.thin and device.skips_unused()
         is_resting = now_s < self._rest_until_s and not self._is_requested
         if not members.is_whole(label):
-            self._scan, self._is_requested = None, False
-        elif is_resting or not device.idle() or device.data_bytes() < label.data_bytes:
+            self._forget_scan()
+            self._is_requested = False
+        elif is_resting or self._skips_unused is None or not device.idle() or device.data_bytes() < label.data_bytes:
             return
-        elif _due_from(label):
-            self._advance(label, now_s)
-        else:
+        elif not (label.annex.scheduled_from_unix_s and (label.annex.compare_from or self.is_equalizing)):
             self._schedule(label)
+        elif scan := self._scan or self._begin(label, now_s):
+            self._advance(scan, label, now_s)
 
     def _schedule(self, label: Label) -> None:
         unix_s = self.keeper.handle.ports.unix_s()
         passed_s = unix_s - label.annex.scheduled_from_unix_s
         if not label.annex.scheduled_from_unix_s or passed_s < -DAY_S:
-            self._note(scheduled_from_unix_s=int(unix_s))
+            self._note(scheduled_from_unix_s=max(int(unix_s), 1))
         elif 0 < label.compare_days * DAY_S <= passed_s:
-            self._note(compare_from=1)
+            self._note(compare_from=1, compare_next=())
 
-    def _advance(self, label: Label, now_s: float) -> None:
+    def _begin(self, label: Label, now_s: float) -> Scan | None:
+        """Returns None until the used blocks are known."""
+        if (used := self._find_used(label, now_s) if self._skips_unused else UsedBlocks()) is None:
+            return None
+        first, size = self.keeper.device.data_extent()
+        due = differences.due_ranges(label, with_unused=self.is_equalizing)
+        clipped = ((max(start & -BLOCK_BYTES, first), min(end & -BLOCK_BYTES, size)) for start, end in due)
+        self._forget_scan()
+        self._result, self._scan = None, Scan(
+            branch=label.annex.history[-1:],
+            used=used,
+            pending=[(start, end) for start, end in clipped if start < end],
+            total_bytes=used.bytes_in(first, size),
+            started_s=now_s,
+            requests=(self._requests(label), now_s),
+        )
+        return self._scan
+
+    def _find_used(self, label: Label, now_s: float) -> UsedBlocks | None:
+        """A block that the pool has freed stays equal on the legs only until a leg gets its next copy."""
+        if now_s < self._retry_s:
+            self._is_queued = True
+            return None
+        if self._finding is None or self._finding[0] != label.annex.history[-1:]:
+            self._finding = label.annex.history[-1:], self.keeper.device.find_used()
+        if not (finding := self._finding[1]).done():
+            return None
+        self._finding, self._retry_s = None, now_s + RETRY_S if finding.exception() else 0.0
+        return finding.result()
+
+    def _requests(self, label: Label) -> int:
+        return max((io.requests for io in self.keeper.device.io(members.legs(label)).values()), default=0)
+
+    def _advance(self, scan: Scan, label: Label, now_s: float) -> None:
         """Work that has failed raises OSError here, and is started again."""
-        keeper, (first, size), legs = self.keeper, self.keeper.device.data_extent(), differences.best_first(label)
-        if (scan := self._scan) is None:
-            start = max(first, _due_from(label) & -BLOCK_BYTES)
-            scan = self._scan = Scan(branch=label.annex.history[-1:], position=start)
-            self._result = None
-        if (reading := scan.reading) and reading.done():
-            scan.reading = None
+        keeper, legs = self.keeper, differences.best_first(label)
+        if (reading := self._reading) and self._ended_s:
+            self._reading = None
             keeper.copy_turns.end(self)
-            scan.doubtful, scan.position = reading.result(), scan.end
-            took_s = now_s - scan.began_s
-            scan.length = max(scan.length // 2, 1 << 20) if took_s > _WINDOW_S else scan.length * 2
-            used_before, scan.used_bytes = scan.used_bytes, sum(io.bytes for io in keeper.device.io(legs).values())
-            is_unused = label.annex.unequal_from and scan.used_bytes - used_before < _IDLE_BYTES
-            if not (self._is_requested or is_unused):  # Other work gets the disks for half of the time.
-                scan.next_s = max(scan.next_s, now_s + took_s)
-            if scan.doubtful and label.annex.unequal_from:
-                scan.equalization = Equalization(keeper, legs, scan.doubtful)
-        if scan.equalization:
-            self._equalize(scan, scan.equalization)
-        if scan.reading or scan.equalization or len(keeper.rescue.found) >= LOST_MAX:
+            self._doubtful = reading.result()
+            scan.end_window(self._ended_s[0], self._requests(label), is_urgent=self._is_requested or self.is_equalizing)
+            if self._doubtful and self.is_equalizing:
+                self._equalization = Equalization(keeper, legs, self._doubtful)
+        if self._equalization:
+            self._equalize(self._equalization)
+        if self._reading or self._equalization or len(keeper.rescue.found) >= LOST_MAX:
             return
-        if scan.doubtful:
+        if self._doubtful:
             self._recheck(scan, legs)
-        elif scan.position >= size:
+        elif not scan.pending:
             if not keeper.rescue.found:
                 self._finish(scan)
         elif now_s >= scan.next_s:
-            if not (self._is_requested or keeper.copy_turns.take(self, now_s, for_copy=False)):
+            if self._is_requested or keeper.copy_turns.take(self, now_s, for_copy=False):
+                self._read_window(scan, label, legs)
+            else:
                 self._is_queued = True
-                return
-            is_clean = not (scan.differing_bytes or keeper.rescue.found)
-            if is_clean and scan.position - _due_from(label) >= NOTE_PROGRESS_BYTES:
-                due = {"compare_from": label.annex.compare_from, "unequal_from": label.annex.unequal_from}
-                self._note(**{name: max(start, scan.position) for name, start in due.items() if start})
-            scan.length = min(scan.length, window_bytes(label.copy_mb_s))
-            scan.end, scan.began_s = min(scan.position + scan.length, size), now_s
-            scan.next_s = now_s + (scan.end - scan.position) / (label.copy_mb_s * 1e6)
-            source, other = map(keeper.disk, legs)
-            scan.reading = keeper.device.reader.compare([source], other, [(scan.position, scan.end)], {})
 
-    def _equalize(self, scan: Scan, equalization: Equalization) -> None:
+    def _read_window(self, scan: Scan, label: Label, legs: list[str]) -> None:
+        keeper, clock = self.keeper, self.keeper.handle.ports.clock
+        is_clean = not (scan.differing_bytes or keeper.rescue.found)
+        if is_clean and scan.done_bytes - scan.noted_bytes >= NOTE_PROGRESS_BYTES:
+            keeper.update(lambda label: differences.advanced(label, scan.pending, with_unused=self.is_equalizing))
+            scan.noted_bytes = scan.done_bytes
+        extents = scan.begin_window(clock(), window_bytes(label.copy_mb_s), label.copy_mb_s * 1e6)
+        source, other = map(keeper.disk, legs)
+        self._reading = keeper.device.reader.compare([source], other, extents, {})
+        self._ended_s = ended_s = []
+        self._reading.add_done_callback(lambda _: ended_s.append(clock()))
+
+    def _equalize(self, equalization: Equalization) -> None:
         try:
             if (doubtful := equalization.step()) is not None:
-                scan.equalization, scan.doubtful = None, doubtful
+                self._equalization, self._doubtful = None, doubtful
         except OSError:
-            self._scan = None
+            self._forget_scan()
             raise
 
     def _recheck(self, scan: Scan, legs: list[str]) -> None:
         """Clients wait for each recheck. Once a difference is certain, the rest of the window counts without one."""
         keeper, is_first = self.keeper, not scan.differing_bytes
-        findings = keeper.device.reader.recheck(legs[:1], legs[1], scan.doubtful, repair_source=True)
+        findings = keeper.device.reader.recheck(legs[:1], legs[1], self._doubtful, repair_source=True)
         keeper.rescue.add([offset for offset, finding in findings.items() if finding is BlockState.LOST])
-        scan.doubtful = scan.doubtful[len(findings) :]
+        self._doubtful = self._doubtful[len(findings) :]
         if different := [offset for offset, finding in findings.items() if finding is BlockState.DIFFERENT]:
-            scan.add([*different, *scan.doubtful])
-            scan.doubtful = []
+            scan.add([*different, *self._doubtful])
+            self._doubtful = []
             if is_first:  # Clients must stop reading the suspect leg now, and not hours later.
                 keeper.update(lambda label: self._with_result(label, scan))
 
@@ -220,9 +249,14 @@ class Comparisons:
 
     def _finish(self, scan: Scan) -> None:
         unix_s = int(self.keeper.handle.ports.unix_s())
-        ended = {"compare_from": 0, "unequal_from": 0, "scheduled_from_unix_s": unix_s, "compared_unix_s": unix_s}
+
+        def ended(label: Label) -> Label:
+            unequal_from = label.annex.unequal_from if self._skips_unused else 0
+            after = members.noted(self._with_result(label, scan), compare_from=0, compare_next=())
+            return members.noted(after, unequal_from=unequal_from, scheduled_from_unix_s=unix_s, compared_unix_s=unix_s)
+
         try:
-            self.keeper.update(lambda label: members.noted(self._with_result(label, scan), **ended))
+            self.keeper.update(ended)
         finally:  # Without a majority, the keeper commits the same proposal later.
             self._result, self._is_requested, self._scan = scan.differing_bytes, False, None
 
@@ -236,5 +270,5 @@ class Comparisons:
             self.owners = dict.fromkeys(unused, "free space")
             self._naming = blocks.describe(offsets - unused) if offsets - unused else None
 
-    def _note(self, **values: int) -> None:
+    def _note(self, **values: object) -> None:
         self.keeper.update(lambda label: members.noted(label, **values))

@@ -8,9 +8,11 @@ from datetime import UTC, datetime
 from fencing.label import Label
 from fencing.mirror import members
 from fencing.mirror.members import BLANK, COMPLETE, COPYING, STALE
+from fs.mount.mirror.model import Extent
 
 CONTINUOUS_S = 10
 """A leg that was out for less time needs no comparison, because its disk cannot have been worked on meanwhile."""
+_END = 1 << 62
 
 
 def suspect_of(label: Label) -> str | None:
@@ -29,8 +31,33 @@ def legs_to_read(label: Label, complete: Collection[str], near: Collection[str])
     return trusted.intersection(near) or trusted
 
 
-def returning(label: Label, wwid: str, unix_s: float) -> Label:
-    """Returns the label with which the copy to this leg begins.
+def due_ranges(label: Label, *, with_unused: bool) -> tuple[Extent, ...]:
+    """Returns what a comparison has yet to cover, in its order. `with_unused` says that it equalizes the legs too."""
+    starts = filter(None, (label.annex.compare_from, label.annex.unequal_from if with_unused else 0))
+    return label.annex.compare_next or ((min(starts, default=1), _END),)
+
+
+def advanced(label: Label, pending: Sequence[Extent], *, with_unused: bool) -> Label:
+    """Returns the label of a comparison that has found no difference outside of these ranges."""
+    annex, start = label.annex, max(min(pending)[0], 1)
+    return members.noted(
+        label,
+        compare_from=annex.compare_from and max(annex.compare_from, start),
+        unequal_from=max(annex.unequal_from, start) if with_unused else annex.unequal_from,
+        compare_next=annex.compare_next and tuple(pending),
+    )
+
+
+def _all_due(label: Label) -> Label:
+    """A comparison that was interrupted continues from its place, and covers the beginning last. Otherwise it would
+    never reach the end of a large disk whose host reboots every night."""
+    annex = label.annex
+    place = annex.compare_next[0][0] if annex.compare_next else annex.compare_from or annex.unequal_from
+    return members.noted(label, compare_from=1, compare_next=((place, _END), (1, place)) if place > 1 else ())
+
+
+def returning(label: Label, wwid: str, unix_s: float, *, skips_unused: bool = False) -> Label:
+    """Returns the label with which the copy to this leg begins. `skips_unused` concerns a blank leg.
 
     Only marked chunks are copied and verified. Nothing marks what another program did to the disk while it was away,
     or a backup that has a recent label beside older data. Such a leg is therefore compared completely afterwards."""
@@ -38,11 +65,12 @@ def returning(label: Label, wwid: str, unix_s: float) -> Label:
     after = members.changed(label, [wwid], state=COPYING)
     if state == BLANK:
         is_pair = members.legs(label) - set(label.leaving) == {wwid, *best_first(label)[:1]}
-        return members.known_equal(after) if is_pair else members.noted(after, compare_from=1)
+        after = members.known_equal(after) if is_pair else _all_due(after)
+        return members.noted(after, unequal_from=1) if skips_unused else after
     if state == STALE and 0 <= unix_s - annex.data_unix_s.get(wwid, 0) < CONTINUOUS_S:
         return after
     returned = {leg: then_s for leg, then_s in annex.returned_unix_s.items() if leg in label.wwids}
-    return members.noted(after, compare_from=1, returned_unix_s=returned | {wwid: int(unix_s)})
+    return members.noted(_all_due(after), returned_unix_s=returned | {wwid: int(unix_s)})
 
 
 def noted(label: Label, differing_bytes: int, offsets: Sequence[int], near: Collection[str]) -> Label:

@@ -335,7 +335,9 @@ class MirroredDisk(FencedDisk):
         comparison = ComparisonReport(
             every_days=label.compare_days,
             percent=comparisons.percent,
-            equalizing=bool(label.annex.unequal_from),
+            left_s=comparisons.left_s,
+            overdue=comparisons.is_overdue,
+            equalizing=comparisons.is_equalizing,
             ended_unix_s=label.annex.compared_unix_s or None,
             differing_bytes=label.annex.differing_bytes or (0 if label.annex.compared_unix_s else None),
             suspect=suspect,

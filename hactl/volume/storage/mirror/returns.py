@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 
 from fencing.label import Label, MemberState
@@ -12,6 +13,7 @@ from fencing.mirror.members import BLANK, COPYING, STALE
 from fencing.mirror.quorum import MirrorHandle
 from fs.mount._file_system import MirrorDevice
 from fs.mount.mirror.model import CLEAR_S, CopyProgress, LegCondition
+from fs.mount.mirror.used import UsedBlocks
 from hactl.volume.storage.mirror import differences, retries
 from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy, window_bytes
 from hactl.volume.storage.mirror.copy_turns import CopyTurns
@@ -49,6 +51,10 @@ class LegReturns:
     """A leg is attached once it has taken this label, which also shows that it was not restored."""
     _unpinned: set[str] = field(default_factory=set)
     _miscopied: set[str] = field(default_factory=set)
+    _finding: dict[str, Future[UsedBlocks]] = field(default_factory=dict)
+    """The used blocks, by the blank leg that waits for them. md has kept the mark of every write since the request."""
+    _sparse: set[str] = field(default_factory=set)
+    """The blank legs for which only the used blocks are marked, until they are attached."""
 
     def step(self, label: Label) -> CopyProgress | None:
         """`label` is the committed one."""
@@ -57,6 +63,8 @@ class LegReturns:
         proven = {wwid for wwid, then_s in self.handle.proven_s.items() if now_s - then_s < COVERED_S}
         working = {wwid for wwid, condition in legs.items() if condition in (WORKING, SYNCED)}
         device.copier.keep_marks(not members.legs(label) <= working & proven)
+        self._finding = {wwid: used for wwid, used in self._finding.items() if wwid in members.having(label, BLANK)}
+        self._sparse &= members.having(label, BLANK, COPYING)
         self.queued = frozenset()
         self._clear_away(label, legs, copying)
         if working != legs.keys() or (copying and not self._copy):
@@ -141,25 +149,48 @@ class LegReturns:
             return same and bool(self.delays.due(label, [wwid], ports.clock()))
 
         def copying(label: Label) -> Label:
-            return differences.returning(label, wwid, ports.unix_s()) if is_due(label, state) else label
+            if not is_due(label, state):
+                return label
+            return differences.returning(label, wwid, ports.unix_s(), skips_unused=wwid in self._sparse)
 
         if state != COPYING or wwid not in self._awaited_seq:
-            if state == BLANK:
-                self.device.copier.mark_all()
+            if state == BLANK and not self._mark_for_blank(wwid):
+                return False
             self._awaited_seq[wwid] = self.update(copying).seq
         taken = handle.taken.get(wwid)
         return taken is not None and taken.label.seq >= self._awaited_seq[wwid] and is_due(handle.proposed, COPYING)
+
+    def _mark_for_blank(self, wwid: str) -> bool:
+        """Returns False until it is known which blocks the leg needs. If the pool cannot say that, it gets all."""
+        self._sparse.discard(wwid)
+        if (skips_unused := self.handle.proposed.thin and self.device.skips_unused()) is None:
+            return False
+        used = UsedBlocks()
+        if skips_unused:
+            if wwid not in self._finding:
+                self._finding[wwid] = self.device.find_used()
+            if not self._finding[wwid].done():
+                return False
+            try:
+                used = self._finding.pop(wwid).result()
+            except OSError as error:
+                _log.warning("volume=%s mirror: unused blocks are copied too: %s", self.handle.proposed.volume, error)
+        self.device.copier.mark(used)
+        if used.flags:
+            self._sparse.add(wwid)
+        return True
 
     def _attach(self, wwid: str) -> None:
         """md starts from the beginning for all targets, and so does the verification."""
         now_s, disk = self.handle.ports.clock(), self.disk(wwid)
         others, self._copy = self._copy.targets if self._copy else {}, None
         del self._awaited_seq[wwid]
+        is_sparse, self._sparse = wwid in self._sparse, self._sparse - {wwid}
         self.delays.attached(wwid, now_s)
         self._copy = VerifiedCopy(
             device=self.device,
             rescue=self.rescue,
-            marks=self.device.copier.attach(wwid, disk, self.handle.proposed.annex.unverified),
+            marks=self.device.copier.attach(wwid, disk, self.handle.proposed.annex.unverified, is_sparse),
             targets={**others, wwid: disk},
             announce=lambda extents: self.update(lambda label: members.noted(label, unverified=extents)),
             began_s=now_s,

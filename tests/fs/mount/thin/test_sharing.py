@@ -40,6 +40,14 @@ def test_each_block_is_counted_for_exactly_its_snapshots(seed, monkeypatch):
     assert data == Counter(sum(1 << n for n in order if block in devices[n].values()) for block in old)
 
 
+def test_the_blocks_of_all_devices_but_the_ignored_ones_are_mapped():
+    nodes, blocks = {}, {0: [3, 40, 7, 8], 1: [3, 9], 2: [], 77: [11, 50]}
+    trees = {device: list(enumerate(block << 24 | 5 for block in own)) for device, own in blocks.items()}
+    top = store(nodes, [(device, store(nodes, entries, 2)) for device, entries in trees.items()], 2)
+    flags = _sharing.mapped(list(nodes).__getitem__, top, [77])
+    assert [block for block, flag in enumerate(flags) if flag] == [3, 7, 8, 9, 40]
+
+
 def test_a_block_that_is_no_node_is_refused():
     with pytest.raises(ValueError, match="not a node"):
         _sharing.parse(bytes(4096), 7)

@@ -9,6 +9,8 @@ import pytest
 from fencing.mirror import members
 from fencing.mirror.annex import Branch
 from fs.mount.mirror.model import BlockState
+from fs.mount.mirror.used import UsedBlocks
+from hactl.protocol.changes import Compared
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.comparisons import DAY_S, Comparisons
 from hactl.volume.storage.mirror.copy_turns import CopyTurns
@@ -34,8 +36,8 @@ class Owner:
         self.now_s, self.blocks, self.starts, self.md, self.copy_turns = 1000, {}, [], None, CopyTurns()
         self.rescue, self.schedule = Mock(lost={}, found=set()), Comparisons(self)
         self.free, self.rewritten, self.is_mounted = set(), set(), True
-        self.client_bytes_s = 0
-        self.io = lambda legs: {"a": Mock(bytes=self.now_s * self.client_bytes_s)}
+        self.client_requests_s, self.read, self.window_s = 0, [], 0
+        self.io = lambda legs: {"a": Mock(requests=self.now_s * self.client_requests_s)}
         self.clock = self.unix_s = lambda: self.now_s
         self.assembled = self.data_bytes = lambda: SIZE
         self.data_extent, self.idle, self.disk = lambda: (FIRST, FIRST + SIZE), lambda: not self.md, str
@@ -51,9 +53,10 @@ class Owner:
         self.label = change(self.label)
 
     def compare(self, sources, disk, extents, digests):
-        [(start, end)] = extents
-        self.starts.append(start)
-        return finished([offset for offset in sorted(self.blocks) if start <= offset < end])
+        self.starts += [start for start, _ in extents[:1]]
+        self.read += extents
+        self.now_s += self.window_s
+        return finished([at for at in sorted(self.blocks) for start, end in extents if start <= at < end])
 
     def recheck(self, sources, wwid, offsets, repair_source):
         return {offsets[0]: self.blocks[offsets[0]]}
@@ -119,6 +122,7 @@ def test_only_a_requested_comparison_runs_while_other_mirrors_wait_for_their_cop
 
 
 def test_a_comparison_gives_its_turn_up_after_each_window_and_at_once_for_a_copy(owner):
+    owner.window_s = 2
     while not owner.wait(30, steps=1):
         pass
     assert not owner.copy_turns.take("other", owner.now_s, for_copy=False)
@@ -146,6 +150,46 @@ def test_the_next_primary_continues_a_comparison_without_passing_a_difference(ow
     owner.move()
     assert owner.wait() and (owner.starts[0] > FIRST) == resumed
     assert owner.label.annex.differing_bytes == 4096 * len(blocks)
+
+
+def read_bytes(owner):
+    return sum(end - start for start, end in owner.read)
+
+
+def return_after_an_hour(owner, number):
+    owner.label = members.changed(members.noted(owner.label, history=(Branch(number, "out"),)), ["b"], state="stale")
+    owner.wait(steps=1)
+    owner.label = members.changed(differences.returning(owner.label, "b", owner.now_s + 3600), ["b"], state="complete")
+
+
+def test_a_comparison_continues_after_a_long_absence_and_covers_the_beginning_last(owner):
+    owner.wait(30, steps=11)
+    place = owner.label.annex.compare_from
+    return_after_an_hour(owner, 9)
+    assert place > 1 << 30 and owner.label.annex.compare_from == 1  # 0.5.0 knows only this field.
+    owner.read, owner.blocks = [], {2 << 20: BlockState.DIFFERENT}
+    assert owner.wait() and owner.starts[0] == place and read_bytes(owner) == SIZE
+    assert owner.label.annex.differing_at == (2 << 20,) and not owner.label.annex.compare_next
+
+
+def test_absences_that_interrupt_every_comparison_leave_no_block_unread(owner):
+    owner.wait(30, steps=1)
+    for number in range(6):
+        owner.wait(steps=10)
+        return_after_an_hour(owner, number)
+        owner.move()
+        owner.wait(steps=3)
+    assert not owner.label.annex.compared_unix_s
+    assert all(any(start <= at < end for start, end in owner.read) for at in range(FIRST, FIRST + SIZE, 1 << 20))
+
+
+def test_a_comparison_is_overdue_after_two_intervals_until_one_ends(owner):
+    owner.now_s += 59 * DAY_S
+    assert not owner.schedule.is_overdue
+    owner.wait(2, steps=4)
+    assert owner.schedule.is_overdue
+    owner.wait()
+    assert not owner.schedule.is_overdue
 
 
 def test_a_comparison_starts_again_after_a_leg_was_out(owner):
@@ -216,11 +260,63 @@ def test_old_contents_are_no_difference_while_the_file_system_cannot_be_asked(ne
     assert not (new.blocks or new.label.annex.differing_bytes)
 
 
-@pytest.mark.parametrize(("client_bytes_s", "windows"), [(0, 8), (1 << 20, 4)])
-def test_the_first_comparison_rests_only_for_clients(new, client_bytes_s, windows):
-    new.blocks, new.client_bytes_s, new.label = {}, client_bytes_s, replace(new.label, copy_mb_s=100_000)
-    new.wait(steps=8)
-    assert len(new.starts) == windows
+@pytest.mark.parametrize(("client_requests_s", "least", "most"), [(0, 0.45, 0.5), (100, 0.1, 0.2)])
+def test_a_requested_comparison_leaves_four_fifths_of_the_time_to_clients(owner, client_requests_s, least, most):
+    """The next step of the test comes a second after each window."""
+    owner.client_requests_s, owner.window_s, began_s = client_requests_s, 1, owner.now_s
+    owner.label = replace(owner.label, copy_mb_s=100)
+    owner.schedule.request()
+    owner.wait(steps=30)
+    assert least <= len(owner.starts) / (owner.now_s - began_s) <= most
+
+
+def test_the_remaining_time_includes_the_rests(owner):
+    owner.client_requests_s, owner.window_s, owner.label = 100, 1, replace(owner.label, copy_mb_s=32)
+    owner.schedule.request()
+    owner.wait(steps=100)
+    expected_s = owner.now_s + owner.schedule.followed().left_s
+    while owner.schedule.followed().running:
+        owner.wait(steps=1)
+    assert abs(owner.now_s - expected_s) < 90
+
+
+@pytest.fixture
+def pool(owner):
+    """A tenth of the pool's blocks are in use. The legs differ in an unused one."""
+    flags = bytes(block % 10 == 0 for block in range(SIZE >> 16))
+    owner.label = members.noted(replace(owner.label, thin=True), unequal_from=1)
+    owner.skips_unused = lambda: True
+    owner.find_used = lambda: finished(UsedBlocks(start=FIRST, block_bytes=1 << 16, flags=flags))
+    owner.blocks = {FIRST + (1 << 16): BlockState.DIFFERENT}
+    return owner
+
+
+def test_a_new_pool_needs_no_first_pass(pool):
+    assert not pool.wait() and pool.schedule.is_idle and not pool.schedule.is_equalizing
+
+
+def test_only_the_used_blocks_of_a_pool_are_compared(pool):
+    pool.blocks[damaged := FIRST + (30 << 16)] = BlockState.DIFFERENT
+    assert pool.wait(30) and pool.label.annex.differing_at == (damaged,)
+    assert read_bytes(pool) == 6554 << 16
+    assert pool.label.annex.unequal_from == 1  # 0.5.0 compares all blocks.
+
+
+def test_nothing_is_compared_before_the_pool_is_active(pool):
+    pool.skips_unused = lambda: None
+    assert not pool.wait(30) and not pool.schedule.is_idle
+
+
+def test_a_pool_that_cannot_name_its_blocks_gives_no_result_and_is_asked_again_later(pool):
+    find_used, failed = pool.find_used, Future()
+    failed.set_exception(OSError("thin_check cannot read the metadata"))
+    pool.find_used = lambda: failed
+    pool.schedule.request()
+    with pytest.raises(OSError):
+        pool.wait(steps=1)
+    assert not pool.wait(steps=50) and pool.schedule.followed() == Compared(running=False)
+    pool.find_used = find_used
+    assert pool.wait() and pool.schedule.followed().differing_bytes == 0
 
 
 def test_only_the_first_comparison_overwrites_free_space(new):
