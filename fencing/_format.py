@@ -52,6 +52,9 @@ SMALL_BYTES = 64 << 30
 """Up to here mkfs.ext4 writes all metadata itself, and leaves nothing to the first mount, which may be a takeover."""
 _ROOT_PERCENT_MAX, _ROOT_BYTES_MAX = 0.5, 64 << 20
 """ext4 keeps this much for root, so that hactl can still create its own files on a volume that users have filled."""
+_POOL_JOURNAL_MIB, _POOL_JOURNAL_FROM_BYTES = 32, 2 << 30
+"""A snapshot shares ext4's journal, so the first round through it copies each block and commits the pool. mkfs would
+make it up to 1 GiB on a larger disk than this, although hactld empties it every 8 MiB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -425,6 +428,8 @@ def _mkfs(new: VolumeSettings, data: str, say: Callable[[str], None], shown: str
             kinds = "usrquota:grpquota:prjquota" if is_requested else "prjquota"
             options = (*options[:-1], f"{options[-1]},quotatype={kinds}", "-O", "quota,project", "-I", "256")
         options += ("-m", f"{min(_ROOT_PERCENT_MAX, 100 * _ROOT_BYTES_MAX / size):.8f}")
+        if new.thin and size >= _POOL_JOURNAL_FROM_BYTES:
+            options += ("-J", f"size={_POOL_JOURNAL_MIB}")
     if new.fstype == "xfs" and new.thin:  # XFS would pad each write of its log to a block of the pool.
         options += ("-d", "noalign")
     run_tool([f"mkfs.{new.fstype}", *options, "-L", new.volume[: kind.label_chars_max], data])

@@ -14,20 +14,27 @@ from fs.mount.durability.mount_options import features
 MIB = 1 << 20
 
 
-def made(tmp_path, monkeypatch, size, mount_options=()):
+def made(tmp_path, monkeypatch, size, mount_options=(), thin=False):
     disk = tmp_path / "disk"
     disk.touch()
     os.truncate(disk, size)
     monkeypatch.setattr(_format, "size_bytes", os.path.getsize)
     monkeypatch.setattr(_format, "SMALL_BYTES", 0)
     new = VolumeSettings(volume="v1", cluster_name="demo", fstype="ext4", lease_s=10, grace_s=10)
-    _format._mkfs(replace(new, mount_options=mount_options), str(disk), print)
+    _format._mkfs(replace(new, mount_options=mount_options, thin=thin), str(disk), print)
     return read_superblock(str(disk))
 
 
 @pytest.mark.parametrize(("size", "reserved"), [(200 * MIB, MIB), (16_000 * MIB, 64 * MIB)])
 def test_ext4_reserves_little_for_root(tmp_path, monkeypatch, size, reserved):
     assert made(tmp_path, monkeypatch, size).root_bytes == pytest.approx(reserved, abs=4096)
+
+
+@pytest.mark.parametrize(
+    ("size", "thin", "journal"), [(64_000, True, 32), (64_000, False, 256), (500, True, 8), (2048, True, 32)]
+)
+def test_the_journal_that_snapshots_share_stays_small(tmp_path, monkeypatch, size, thin, journal):
+    assert made(tmp_path, monkeypatch, size * MIB, thin=thin).journal_bytes == journal * MIB
 
 
 @pytest.mark.parametrize("has_module", [True, False])

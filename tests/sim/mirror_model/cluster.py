@@ -53,8 +53,9 @@ class Cluster(Scheduler):
         """LUNs with the same value fail together."""
 
     def in_use(self, *arrays):
-        """A pool maps the chunks that clients have written, and the legs may differ in all others."""
-        written = (chunk for chunk in CHUNKS if any(max(array.chunks[chunk], default=0) > 0 for array in arrays))
+        """A pool maps the chunks that clients have written, and the legs may differ in all others. After a
+        rollback, one leg may have writes of a discarded history there."""
+        written = (chunk for chunk in CHUNKS if all(max(array.chunks[chunk], default=0) > 0 for array in arrays))
         return list(written if self.has_pool else CHUNKS)
 
     def writes_ended(self, wwid):
