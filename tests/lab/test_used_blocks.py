@@ -55,7 +55,7 @@ def test_a_replacement_and_a_comparison_cover_only_what_files_and_snapshots_use(
         with (host_dir(lab.name, node) / f"disk{number}.img").open("r+b") as image:
             image.seek(4 * MIB)
             image.writelines(os.urandom(MIB) for _ in range(DISK_MIB - 5))
-    created = shares(lab, lambda: print(n1.sh(f"{ADD} --snapshots 2>&1", timeout_s=180)))
+    created = shares(lab, lambda: print(n1.sh(f"{ADD} --snapshots --force", timeout_s=180)))
     assert max(created["n1:ubdc"]) < 0.2
     if volume(lab)["server"] != "n1":
         n1.sh("hactl volume move v2 n1", timeout_s=90)
@@ -70,7 +70,7 @@ def test_a_replacement_and_a_comparison_cover_only_what_files_and_snapshots_use(
 
     def replace():
         n1.sh("systemd-run --collect --unit writing -d bash -c 'cd /srv/v2/export; '\"$1\" - during", SMALL_FILES)
-        print(n1.sh("hactl volume replace-lun v2 n2 n2:ubdd --yes 2>&1", timeout_s=300))
+        print(n1.sh("hactl volume replace-lun v2 n2 n2:ubdd --force --yes", timeout_s=300))
         wait_until(lambda: not volume(lab)["problems"] and not volume(lab)["change"], "the replacement", every_s=1)
 
     assert 0.05 < shares(lab, compare)["n2:ubdc"][0] < 0.2, pool
