@@ -35,6 +35,7 @@ _PARTS = ("meta", "data", "pool", "volume")
 _SUPERBLOCK = struct.Struct("<4xI24xQ")
 """The flags and the magic number in `struct thin_disk_superblock`."""
 _NEEDS_CHECK, _MAGIC = 1, 27022010
+_FILLED_AT_ONCE_BYTES = 8 << 20
 
 
 def prepare_host(volume: str) -> None:
@@ -104,12 +105,16 @@ class PoolDevices:
         self.load_volume(layout, device)
 
     def fill(self, layout: PoolLayout, device: int, blocks: Iterable[int]) -> None:
-        """Makes the pool give these blocks to the thin device. One write of a page suffices for each."""
+        """Makes the pool give these blocks to the thin device. One write of a page suffices for each.
+
+        The pool zeroes the rest of each block, and clients' writes wait behind that, so few are requested at a time."""
         part = f"snap{device}-{time.monotonic_ns()}"
         with open(self._load(part, self._thin(layout, device), True), "r+b", buffering=0) as opened:
             _dm.remove(self._prefix + part, deferred=True)
-            for block in blocks:
+            for number, block in enumerate(blocks, 1):
                 os.pwrite(opened.fileno(), bytes(BLOCK_BYTES), block * layout.block_bytes)
+                if number * layout.block_bytes % _FILLED_AT_ONCE_BYTES == 0:
+                    os.fsync(opened)
             os.fsync(opened)
 
     def load_snapshot(self, layout: PoolLayout, device: int) -> str:

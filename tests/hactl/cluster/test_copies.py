@@ -118,6 +118,14 @@ def test_the_status_names_the_suspect_leg_and_the_files_with_the_next_step(other
     assert step in problem
 
 
+@pytest.mark.parametrize("overdue", [False, True])
+def test_an_overdue_comparison_is_a_problem(overdue):
+    members = {A: "complete", B: "complete", W: "witness"}
+    legs = MirrorReport(comparison=ComparisonReport(every_days=30, percent=4, overdue=overdue))
+    problems = status(cluster(n1=node(volume("serving", members=members, mirror=members, legs=legs)))).problems
+    assert any("its legs have not been compared for more than 60 days" in each for each in problems) == overdue
+
+
 def test_a_host_is_not_needed_because_its_disk_is_being_replaced():
     members, votes = {A: "complete", B: "complete", SPARE: "copying", W: "witness"}, {A: 2, B: 1, SPARE: 1, W: 2}
     seen = cluster(n1=node(volume("serving", members=members, legs=MirrorReport(votes=votes))))
