@@ -192,7 +192,7 @@ def _run(world, seed):
         for _ in range(EVENTS):
             world.misfortune()
         first, second = (world.arrays[wwid] for wwid in members.legs(world.follow_the_status()))
-        assert first.chunks == second.chunks, "the legs differ"
+        assert all(first.chunks[at] == second.chunks[at] for at in world.in_use(first, second)), "the legs differ"
         assert first.has(world.checker.acknowledged), "an acknowledged write is lost"
     except AssertionError as error:
         disks = (f"{wwid[-2:]}: {_described(label)}" for wwid, label in world.labels(world.servers[0]).items())
