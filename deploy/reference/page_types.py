@@ -16,8 +16,11 @@ from hactl.protocol.history import HistoryEntry
 from hactl.protocol.status import WatchedStatus
 from hactl.protocol.volumes import VolumeClient
 from hactl.snapshots.requests import SnapshotRow
+from hactl.usage.requests import VolumeLoad
 
-READ = (WatchedStatus, HistoryEntry, ExportRow, VolumeClient, SnapshotRow, BackupRow, ChangeResult, DeliveryRow)
+READ = (
+    WatchedStatus, HistoryEntry, ExportRow, VolumeClient, SnapshotRow, BackupRow, ChangeResult, DeliveryRow, VolumeLoad,
+)  # fmt: skip
 SCALARS = {str: "string", int: "number", float: "number", bool: "boolean", NoneType: "null"}
 
 

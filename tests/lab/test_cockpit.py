@@ -16,7 +16,7 @@ from hwlab.bench.pauses.many_volumes import add_mirrors
 from hwlab.cluster.packages import install_packages
 from hwlab.cluster.setup import serve, start_cluster, status, wait_for_leader, wait_until
 from tests.lab.browser import ADMIN, GUEST, PASSWORD, chromium_in, cockpit_on, install_cockpit, logged_in
-from tests.lab.labs import fresh_lab, history, server
+from tests.lab.labs import WEBHOOK, fresh_lab, history, server
 from tests.lab.test_recovery import VIRTUAL
 from tests.lab.test_sick_disks import write_topology
 
@@ -27,17 +27,34 @@ FOLLOWS_S, CPU_PERCENT = 3, 5
 """The page must show a change within this time of the status, and may cost this share of a core."""
 HOSTILE = "<img src=x onerror=alert(1)> \"a\" 'b' $(touch pwned);`c`"
 WELL = "Nothing is wrong. Volume v1 is served."
+LOAD_DIRECTORY = "/var/lib/hactl/load/"
 CPU_TICKS = """for pid in $(pgrep -f '[c]ockpit|[h]actl.cli.main|[h]actl.daemon'); do
     sed 's/.*) //' /proc/$pid/stat | cut -d' ' -f12-15
 done"""
-WEBHOOK = """from http.server import *
-class Handler(BaseHTTPRequestHandler):
-    def do_POST(self):
-        open("/run/posted", "ab").write(self.rfile.read(int(self.headers["Content-Length"])))
-        self.send_response(204)
-        self.end_headers()
-HTTPServer(("", 8080), Handler).serve_forever()
+WEEK = """import math, random, sys, time
+from pathlib import Path
+from hactl.usage import week
+from hactl.usage.tally import Tally
+
+uuid, scale, name = sys.argv[1], float(sys.argv[2]), sys.argv[3]
+now, draw = int(time.time()) // 60, random.Random(1)
+for minute in [*range(now - 10_080, now - 4000), *range(now - 3700, now - 30)]:
+    day, age = max(0.02, math.sin((minute % 1440 - 360) * math.pi / 720)), (now - minute) / 10_080
+    night = 60 <= minute % 1440 < 130
+    clients = {
+        "10.77.1.101": tuple(int(scale * day * each) for each in (draw.uniform(1, 9) * 2**28, 2**28, 9000)),
+        "10.77.1.102": (0, int(scale * night * 2**32), int(scale * night * 4000)),
+        "10.77.1.103": (0, 0, 12 + int(scale * day * draw.uniform(1, 2) * 30_000)),
+    }
+    total, load = tuple(map(sum, zip(*clients.values()))), 1 + scale * (day + 4 * night)
+    tally = Tally(
+        unix_s=minute * 60, seconds=60, total=total, disk=(100, int(40 * load), 100, int(150 * load)), clients=clients,
+        space=(460 << 20, int((330 - 250 * age * scale) * 2**20), int(scale * (20 + minute % 1440 / 50) * 2**20)),
+        exports={"/": total}, names={"10.77.1.101": "build1", "10.77.1.102": "backup", "10.77.1.103": name},
+    )
+    week.add(Path("/run/week", uuid), tally)
 """
+"""Writes a made-up week with a gap, because no test can wait for a real one."""
 
 
 @pytest.fixture(scope="class", params=["debian12", "debian13"])
@@ -66,6 +83,11 @@ def follows(condition, locator, text):
 
 def watchers(node):
     return node.sh("pgrep -fc '[h]actl.cli.main watch'", check=False)
+
+
+def commands(node, words):
+    """Returns the process IDs of the hactl commands that begin with these words."""
+    return node.sh(f"pgrep -f '[h]actl.cli.main {words}'", check=False).split()
 
 
 def assert_cheap(page, node):
@@ -102,6 +124,9 @@ class TestOnStockHosts:
     def test_a_volume_is_moved(self, site):
         page, target = site.page, volume(site)["next"]
         page.visit("v1")
+        page.visit("Week")
+        expect(page.card("Load and space")).to_contain_text(re.compile("no figures yet|Throughput"))
+        page.examine(f"{site.system}-week-empty", all_styles=True)
         page.plan("Move…")
         page.examine(f"{site.system}-plan", all_styles=True)
         assert volume(site)["server"] != target
@@ -135,6 +160,12 @@ class TestOnStockHosts:
         expect(row).to_be_visible()
         assert page.frame.locator("img").count() == 0
 
+    def test_the_copy_of_the_exports_that_udev_has_keeps_no_volume_busy(self, site):
+        """Only a stock host runs systemd-udevd in a mount namespace of its own."""
+        mounts = server(site.lab).sh('cat "/proc/$(systemctl show --value -p MainPID systemd-udevd)/mountinfo"')
+        assert re.search(r" /export /run/hactl/nfs/v1/exports/\S+ .* - ext4 ", mounts), mounts
+        assert "udevd" not in site.node.sh("hactl volume move v1 --plan 2>&1", timeout_s=120)
+
     def test_snapshots_are_taken_and_held_and_their_space_is_shown(self, site):
         page, client = site.page, site.lab.hosts["c1"]
         site.node.sh("hactl volume snapshot protect v1 --days 0", timeout_s=120)
@@ -147,6 +178,7 @@ class TestOnStockHosts:
         page.plan("Hold…")
         page.confirm()
         expect(page.card("Snapshots")).to_contain_text("Protected: held (admin)")
+        expect(page.card("Snapshots")).to_contain_text(re.compile(r"hactl volume snapshot release v1 \w+ --tag admin"))
         rows = json.loads(site.node.sh("hactl volume snapshot list v1 --json", timeout_s=120))
         assert [row["holds"] for row in rows if not row["scheduled"]] == [[], [], [], ["admin"]]
         expect(page.card("Space")).to_contain_text(re.compile(r"Files: 6\d\.\d MiBSnapshots: 3\d\.\d MiB"))
@@ -169,6 +201,40 @@ class TestOnStockHosts:
         assert server(site.lab).sh("ls /srv/restic/snapshots")
         page.examine(f"{site.system}-volume", all_styles=True)
 
+    def test_a_command_that_is_killed_has_an_unknown_outcome(self, site):
+        page, node = site.page, site.node
+        page.plan("Run now…")
+        page.dialog.get_by_role("button", name="Run").click()
+        wait_until(lambda: commands(node, "volume backup run"), "the command to start", 60, every_s=0.1)
+        node.sh(f"kill -KILL {' '.join(commands(node, 'volume backup run'))}")
+        expect(page.dialog).to_contain_text("The outcome is unknown.")
+        page.window.keyboard.press("Escape")
+
+    def test_a_busy_node_runs_one_list_at_a_time_and_keeps_its_lists(self, site):
+        page, node = site.page, site.node
+        page.visit("Overview")
+        [watcher] = commands(node, "watch")
+        node.sh("systemd-run --unit=busy sh -c 'for n in 1 2 3 4; do while :; do :; done & done; wait'")
+        try:
+            page.visit("v1")
+            counts = []
+
+            def is_read():
+                counts.append(len(commands(node, "")) - 1)
+                return page.card("Exports").count() and "Reading…" not in page.frame.locator("main").inner_text()
+
+            wait_until(is_read, "all lists", 300)
+            assert max(counts) == 1
+            read = page.card("Exports").inner_text()
+            node.sh(f"kill -STOP {watcher}")
+            expect(page.summary).to_contain_text("the state of the cluster is unknown")
+            expect(page.frame.locator("main")).to_contain_text("may be very busy")
+            node.sh(f"kill -CONT {watcher}")
+            expect(page.card("Exports")).to_be_visible()
+            assert page.card("Exports").inner_text() == read and watcher in commands(node, "watch")
+        finally:
+            node.sh(f"systemctl stop busy; kill -CONT {watcher}")
+
     def test_a_drain_maintenance_mode_and_a_test_message(self, site):
         page, client, old = site.page, site.lab.hosts["c1"], server(site.lab).name
         page.visit("Overview")
@@ -182,6 +248,13 @@ class TestOnStockHosts:
             assert not holds(status([site.node]))
             print(page.confirm())
             assert holds(status([site.node]))
+            if button == "Maintenance mode…":
+                page.visit("v1")
+                expect(page.card("Problems")).to_contain_text("maintenance mode is on")
+                assert "`" not in page.frame.locator(".problems").inner_text()
+                page.visit("History")
+                expect(page.frame.locator(".takeover").first).to_contain_text(f"{old} is drained by {ADMIN} on n3")
+                page.visit("Overview")
         page.plan("Send a test message…")
         expect(page.dialog).to_contain_text("This is not possible: notifications are off")
         expect(page.dialog.get_by_role("button", name="Send")).to_be_disabled()
@@ -219,6 +292,8 @@ class TestOnStockHosts:
         shown_s = float(re.search(r"Client pause ([\d.]+) s", newest.inner_text())[1])
         assert shown_s == pytest.approx(failover["stall_ms"] / 1000, abs=0.051)
         expect(page.frame.locator(".takeover[open] .lane")).to_have_count(len(failover["steps"]))
+        expect(page.frame.locator(".takeover[open] .pause")).to_contain_text(f"Client pause{shown_s:.1f} s")
+        expect(page.frame.locator(".takeover[open]")).to_contain_text(f"{old.name} stopped responding")
         page.examine(f"{site.system}-history", all_styles=True)
         page.visit("Overview")
         old.power.on()
@@ -227,6 +302,40 @@ class TestOnStockHosts:
         page.examine(f"{site.system}-copying")
         site.node.sh("hactl volume set-mirror v1 --copy-mb-s 100", timeout_s=120)
         follows(lambda: not status([site.node])["problem_details"], page.summary, WELL)
+
+    def test_the_charts_show_a_week_with_its_failovers_and_busiest_clients(self, site):
+        page, uuid, card = site.page, volume(site)["uuid"], site.page.card("Load and space")
+        page.visit("v1")
+        expect(card.locator(".busiest").first).to_contain_text(f"({site.lab.hosts['c1'].addresses['lan']})")
+        for name, scale in (("quiet", "0.001"), ("busy", "1")):
+            script = f'rm -rf /run/week; PYTHONPATH=/usr/lib/hactl python3 -c "$@" && cp /run/week/* {LOAD_DIRECTORY}'
+            site.node.sh(script, WEEK, uuid, scale, HOSTILE, timeout_s=300)
+            page.visit("Day")
+            expect(card).to_contain_text("average of 5 min")
+            page.visit("Week")
+            expect(card).to_contain_text(re.compile("average of 30 min"))
+            expect(card.locator(".busiest").first).to_contain_text(f"{HOSTILE} (10.77.1.103)")
+            page.examine(f"{site.system}-week-{name}", all_styles=True)
+        expect(card.locator(".chart").first).to_contain_text("mostly from backup (10.77.1.102)")
+        assert [path.get_attribute("d").count("M") for path in card.locator("path.failover").all()] == [1] * 4
+        assert page.frame.locator("img").count() == 0
+        page.visit("Day")
+        page.examine(f"{site.system}-day-busy")
+
+    def test_the_step_for_a_full_volume_makes_room(self, site):
+        page, client, node = site.page, site.lab.hosts["c1"], site.node
+        node.sh("hactl volume snapshot protect v1 --days 7", timeout_s=120)
+        client.sh("dd if=/dev/urandom of=/mnt/v1/old bs=1M count=120 conv=fsync", timeout_s=300)
+        node.sh("hactl volume snapshot create v1 --keep-all", timeout_s=120)
+        client.sh("rm /mnt/v1/old; ! dd if=/dev/urandom of=/mnt/v1/new bs=1M count=400 oflag=direct", timeout_s=600)
+        expect(page.frame.locator(".picture tbody th")).to_contain_text("Writes fail")
+        step = page.card("Problems").locator("code", has_text="hactl volume snapshot remove")
+        expect(step).to_be_visible()
+        page.examine(f"{site.system}-full")
+        print(node.sh(f"yes | {step.inner_text()}", timeout_s=180))
+        expect(page.frame.locator(".picture tbody th")).to_have_text("v1Served")
+        client.sh("dd if=/dev/urandom of=/mnt/v1/new bs=1M count=20 conv=fsync", timeout_s=180)
+        node.sh("hactl volume snapshot protect v1 --days 0", timeout_s=120)
 
     def test_the_name_of_a_damaged_file_is_text(self, site):
         page, backup = site.page, site.lab.hosts[volume(site)["next"]]

@@ -2,7 +2,7 @@
 
 import { EXIT, commandLine, run } from "./cli.js";
 import { h, show } from "./dom.js";
-import { marked, note } from "./widgets.js";
+import { marked, note, quoted } from "./widgets.js";
 
 /** @import { Outcome } from "./cli.js" */
 
@@ -78,7 +78,7 @@ export class ActionDialog {
     /** @type {ChangeResult | null} */
     const planned = plan && !plan.failure ? JSON.parse(plan.output) : null;
     const mayRun = this.#isConnected && planned?.would_change;
-    const steps = planned?.output.split("\n").map((step) => h("li", {}, step.trim()));
+    const steps = planned?.output.split("\n").map((step) => h("li", {}, quoted(step.trim())));
     show(
       this.#element,
       h("h2", { id: "action-title" }, action.title),
@@ -86,7 +86,7 @@ export class ActionDialog {
       h("h3", {}, "What will happen"),
       h("div", { "aria-live": "polite" },
         !plan && marked("busy", "Asking hactl for its plan…"),
-        plan?.failure && marked("critical", "This is not possible: ", plan.failure.text),
+        plan?.failure && marked("critical", "This is not possible: ", quoted(plan.failure.text)),
         steps && h("ul.plan", {}, steps)),
       h("h3", {}, "Command"),
       h("pre", {}, commandLine(attempt.words)),

@@ -1,8 +1,7 @@
 // The view of past failovers and moves, each with the timeline of its steps.
 
 import { h } from "./dom.js";
-import { listed } from "./volume.js";
-import { card, date, marked, note, prose } from "./widgets.js";
+import { card, date, listed, marked, note, prose, quoted } from "./widgets.js";
 
 /** @import { Listing } from "./cli.js" */
 /** @import { View } from "./main.js" */
@@ -56,25 +55,39 @@ function takeover(entry, index) {
       h("strong", {}, entry.verdict === "serving" ? title : marked("critical", `${title} failed`)),
       h("span", {}, pause),
       h("span.note", {}, date(entry.unix_ms))),
-    h("p", {}, "Cause: ", entry.cause, "."),
+    h("p", {}, "Cause: ", quoted(entry.why ?? entry.cause), "."),
     entry.no_client_returned && h("p", {}, marked("warning", "None of the awaited clients returned.")),
-    timeline(entry.steps ?? []),
+    timeline(entry.steps ?? [], kind === "Start" ? null : entry.stall_ms),
     note(prose(`\`hactl history show ${entry.id}\` has the details.`)));
 }
 
-/** @param {TimedStep[]} steps */
-function timeline(steps) {
+/**
+ * The client pause ends when the new primary has the floating IP. Clients are served during the rest of the timeline.
+ * @param {TimedStep[]} steps
+ * @param {number | null} pauseMs
+ */
+function timeline(steps, pauseMs) {
   const totalMs = Math.max(1, ...steps.map((step) => step.after_ms + step.took_ms));
-  /** @param {number} ms */
-  const percent = (ms) => `${(100 * ms / totalMs).toFixed(2)}%`;
-  const axis = h("div.axis", {}, h("span", {}, "0"), h("span", {}, time(totalMs)));
+  /** @param {number} fromMs @param {number} toMs */
+  const place = (fromMs, toMs) => `left: ${100 * fromMs / totalMs}%; width: ${100 * (toMs - fromMs) / totalMs}%`;
+  const address = steps.find((step) => step.name === "address");
+  const openedMs = address ? address.after_ms + address.took_ms : 0;
+  const pause = address && pauseMs ? place(Math.max(0, openedMs - pauseMs), openedMs) : null;
+  const axis = h("div.axis", {}, h("span", {}, "0"), h("span", {}, `All steps: ${time(totalMs)}`));
   return h("table.timeline", {},
     h("thead", {}, h("tr", {}, ["Step", "Duration", axis].map((head) => h("th", { scope: "col" }, head)))),
-    h("tbody", {}, steps.map((step) => h("tr", {},
-      h("th", { scope: "row" }, STEPS[step.name] ?? step.name),
-      h("td", {}, time(step.took_ms)),
-      h("td", {}, h("div.lane", { role: "img", "aria-label": `It began after ${time(step.after_ms)}.` },
-        h("span", { style: `left: ${percent(step.after_ms)}; width: ${percent(step.took_ms)}` })))))));
+    h("tbody", {},
+      pause && h("tr.pause", {},
+        h("th", { scope: "row" }, "Client pause"),
+        h("td", {}, time(pauseMs ?? 0)),
+        h("td", {}, h("div.track", { role: "img", "aria-label": `It ended after ${time(openedMs)}.` },
+          h("span", { style: pause })))),
+      steps.map((step) => h("tr", {},
+        h("th", { scope: "row" }, STEPS[step.name] ?? step.name),
+        h("td", {}, time(step.took_ms)),
+        h("td", {}, h("div.lane", { role: "img", "aria-label": `It began after ${time(step.after_ms)}.` },
+          pause && h("i", { style: pause }),
+          h("span", { style: place(step.after_ms, step.after_ms + step.took_ms) })))))));
 }
 
 /** @param {number} ms */

@@ -37,9 +37,8 @@ function button(label, action, subject) {
 
 function render() {
   const { status } = feed;
-  const [section = "", argument = ""] = cockpit.location.path;
+  const [section = "", argument = "", period = ""] = cockpit.location.path;
   dialog.follow(feed.trouble === null);
-  if (!status) listings.clear();
   const [severity, summary, ...explanation] = status ? [status.summary.severity, status.summary.text] : withoutStatus();
   /** @param {string} path @param {string} label */
   const tab = (path, label) => h("a", { href: `#/${path}`, "aria-current": path === section && "page" }, label);
@@ -53,14 +52,16 @@ function render() {
       h("nav", { "aria-label": "Views" }, tab("", "Overview"), tab("history", "History"),
         isVolume && h("a", { href: window.location.hash, "aria-current": "page" }, `Volume ${argument}`))),
     h("div.cards", { "data-key": isVolume ? `${section}/${argument}` : section },
-      status ? content({ status, listings, button }, section, argument)
+      status ? content({ status, listings, button }, section, argument, period)
         : explanation.length > 0 && card("What to do", null, explanation.map((text) => h("p", {}, prose(text))))),
   );
+  // A node that is silent may be busy. It gets no further command, and need not repeat those that have ended.
+  if (feed.trouble !== "silent" || cockpit.hidden) listings.settle();
 }
 
-/** @param {View} view @param {string} section @param {string} argument */
-function content(view, section, argument) {
-  if (section === "volume") return volumeView(view, argument);
+/** @param {View} view @param {string} section @param {string} argument @param {string} period */
+function content(view, section, argument, period) {
+  if (section === "volume") return volumeView(view, argument, period);
   return section === "history" ? historyView(view, Number(argument) || 1) : overview(view);
 }
 
@@ -71,7 +72,7 @@ function withoutStatus() {
   const since = heardMs ? ` The last status arrived at ${timeOfDay(heardMs)}.` : "";
   const elsewhere = "The volumes may still be served. Open this page on another node to see them.";
   if (trouble === "silent") {
-    const cause = "The node is down, the connection to it is lost, or its hactld hangs. This page keeps trying.";
+    const cause = "The node may be very busy, down or cut off, or its hactld may hang. This page keeps trying.";
     return ["unknown", `This node does not answer, so the state of the cluster is unknown.${since}`, cause, elsewhere];
   }
   if (trouble.exit === EXIT.usage && !admin.allowed) {
@@ -99,10 +100,7 @@ function followStyle() {
 prefersDark.addEventListener("change", followStyle);
 window.addEventListener("storage", followStyle);
 cockpit.addEventListener("visibilitychange", restart);
-cockpit.addEventListener("locationchanged", () => {
-  listings.clear();
-  render();
-});
+cockpit.addEventListener("locationchanged", render);
 admin.addEventListener("changed", render); // After the first answer, Cockpit reloads the page for each change.
 followStyle();
 restart();

@@ -2,9 +2,10 @@
 
 import { h } from "./dom.js";
 import { picture } from "./picture.js";
-import { byName, capitalized, card, date, icon, note, prose } from "./widgets.js";
+import { byName, capitalized, card, date, icon, note, prose, quoted } from "./widgets.js";
 
 /** @import { Action } from "./actions.js" */
+/** @import { Part } from "./dom.js" */
 /** @import { View } from "./main.js" */
 
 const PROBLEMS_SHOWN = 4;
@@ -59,10 +60,11 @@ export function overview(view) {
 /**
  * The result is an element even without problems, so that their arrival leaves the focus in the cards below.
  * @param {Incident[]} incidents
+ * @param {Part} [remark]
  */
-export function problemList(incidents) {
+export function problemList(incidents, remark) {
   const entries = incidents.map(incident);
-  return h("div.problems", {}, entries.length > 0 && card("Problems", null, list(entries)));
+  return h("div.problems", {}, (entries.length > 0 || remark) && card("Problems", null, list(entries), remark));
 }
 
 /** The worst entries come first, so only lesser ones are folded away. @param {HTMLElement[]} entries */
@@ -91,7 +93,7 @@ function incident({ cause, consequences }) {
 function sentence({ problem, volumes }) {
   const [kind, names] = volumes.length ? ["Volume", [...volumes].sort(byName)] : ["Node", problem.nodes];
   const subject = names.length && `${kind}${names.length > 1 ? "s" : ""} ${names.join(", ")}`;
-  return h("p", {}, h("strong", {}, subject || "Cluster", ": "), problem.text, ".");
+  return h("p", {}, h("strong", {}, subject || "Cluster", ": "), quoted(problem.text), ".");
 }
 
 /** @param {Symptom} symptom */

@@ -27,6 +27,10 @@ const LEG_STATES = { complete: "complete", copying: "copying", stale: "outdated"
 function volumeState(status, volume) {
   if (volume.awaits_reports || !status.quorum) return marked("unknown", "Unknown");
   if (volume.fault && volume.state === "serving") return marked("critical", "Unusable");
+  const harm = status.summary.problems.find((each) => each.volume === volume.name && each.severity === "critical");
+  if (harm && volume.state === "serving") {
+    return marked("critical", harm.code === "volume-full" ? "Writes fail" : "Served with a fault");
+  }
   const [severity, text] = STATES[volume.state] ?? ["unknown", capitalized(volume.state)];
   return marked(severity, text);
 }

@@ -1,12 +1,13 @@
 // The view of one volume. Its lists come from commands of their own, so each says when it was read.
 
+import { commandLine } from "./cli.js";
 import { h } from "./dom.js";
+import { loadCard } from "./load.js";
 import { problemList } from "./overview.js";
 import { picture } from "./picture.js";
-import { capitalized, card, date, duration, marked, note, prose, size, table, timeOfDay } from "./widgets.js";
+import { capitalized, card, date, duration, listed, marked, note, prose, quoted, size, table } from "./widgets.js";
 
 /** @import { Listing } from "./cli.js" */
-/** @import { Content } from "./dom.js" */
 /** @import { View } from "./main.js" */
 
 /** @type {Record<string, string>} */
@@ -18,11 +19,12 @@ const BACKUPS = { restic: "restic backup", offsite: "off-site copy" };
 const NOT_SERVED = "This is known only while the volume is served.";
 
 /**
- * Returns the problems of one volume with their causes. A step that several volumes need names this one.
+ * Returns the problems of one volume with their causes, and those of the nodes and the cluster. A step that several
+ * volumes need names this one.
  * @param {StatusSummary} summary @param {string} name
  */
 function incidentsOf({ incidents, problems }, name) {
-  const concerns = (/** @type {Symptom} */ symptom) => symptom.volumes.includes(name);
+  const concerns = (/** @type {Symptom} */ symptom) => symptom.volumes.includes(name) || !symptom.volumes.length;
   const narrowed = (/** @type {Symptom} */ symptom) => {
     const { code, text } = symptom.problem;
     const problem = problems.find((each) => each.volume === name && each.code === code && each.text === text);
@@ -33,11 +35,15 @@ function incidentsOf({ incidents, problems }, name) {
     .map((each) => ({ cause: narrowed(each.cause), consequences: each.consequences.filter(concerns).map(narrowed) }));
 }
 
-/** @param {View} view @param {string} name */
-export function volumeView(view, name) {
+/** @param {View} view @param {string} name @param {string} period */
+export function volumeView(view, name, period) {
   const { status } = view;
   const volume = status.volumes.find((each) => each.name === name);
-  const problems = problemList(incidentsOf(status.summary, name));
+  const incidents = incidentsOf(status.summary, name);
+  const others = status.summary.incidents.length - incidents.length;
+  const problems = problemList(incidents, others > 0 && h("p", {},
+    `${others === 1 ? "1 problem concerns" : `${others} problems concern`} only other volumes. `,
+    h("a", { href: "#/" }, "Show all problems")));
   if (!volume) return [problems, card(`Volume ${name}`, null, h("p", {}, "No node reports a volume with this name."))];
   const options = volume.ready.map((node) => ({ text: node, words: [node] }));
   const move = view.button("Move…", {
@@ -51,6 +57,7 @@ export function volumeView(view, name) {
     card(`Volume ${name}`, [move, h("button", { onclick: () => view.listings.refresh() }, "Read the lists again")],
       picture(view, [volume])),
     card("Space", null, volume.space ? spaceBar(volume.space) : note(NOT_SERVED)),
+    loadCard(view, volume, period),
     exportsCard(view, volume),
     clientsCard(view, volume),
     snapshotsCard(view, volume),
@@ -71,20 +78,6 @@ function spaceBar(space) {
       parts.map(([part, bytes]) => h("li", {}, h(`span.${part}`), `${capitalized(part)}: ${size(bytes)}`)),
       h("li", {}, `Total: ${size(space.size_bytes)}`)),
   ];
-}
-
-/**
- * @template Row
- * @param {Listing<Row> | null} listing
- * @param {string} empty
- * @param {(rows: Row[]) => Content} describe
- */
-export function listed(listing, empty, describe) {
-  if (!listing) return marked("busy", "Reading…");
-  const content = listing.rows.length ? describe(listing.rows) : h("p", {}, prose(empty));
-  return h("div", {},
-    listing.error === null ? content : h("p", {}, marked("unknown", "This list is unknown: ", prose(listing.error))),
-    note(`Read at ${timeOfDay(listing.readMs)}.`));
 }
 
 /** @param {View} view @param {VolumeStatus} volume */
@@ -128,9 +121,12 @@ function snapshotsCard(view, volume) {
   /** @type {Listing<SnapshotRow> | null} */
   const listing = view.listings.get(["volume", "snapshot", "list", name], version);
   /** @param {SnapshotRow} row */
-  const hold = (row) => schedule !== null && !row.holds.length && view.button("Hold…", {
+  const hold = (row) => schedule !== null && view.button("Hold…", {
     title: `Hold snapshot ${row.name}`, verb: "Hold", words: ["volume", "snapshot", "hold", name, row.name],
   }, row.name);
+  /** @param {SnapshotRow} row */
+  const release = (row) => row.holds.map((tag) => note("Release it with ",
+    h("code.command", {}, commandLine(["volume", "snapshot", "release", name, row.name, "--tag", tag]))));
   return card("Snapshots", take,
     h("p", {}, schedule ? `The schedule keeps ${schedule.replace(/(\w+)=(\d+)/g, " $2 $1")}.` : "There is no schedule.",
       " Each name is a time in UTC. A protected snapshot is not removed when space runs out."),
@@ -140,7 +136,7 @@ function snapshotsCard(view, volume) {
         row.discarded ? "By a restore" : row.scheduled ? "By the schedule" : "Manually",
         protection(row),
         row.frees_bytes === null ? "Unknown" : size(row.frees_bytes),
-        hold(row),
+        row.holds.length ? release(row) : hold(row),
       ]))));
 }
 
@@ -165,8 +161,8 @@ function backupsCard(view, volume) {
       row.destination ?? "None",
       [
         row.success_unix_s ? date(row.success_unix_s * 1000) : row.success_unix_s === 0 ? "Never" : "Unknown",
-        row.error && h("p", {}, marked("warning", "The last run failed: ", row.error)),
-        row.warning && h("p", {}, marked("warning", row.warning)),
+        row.error && h("p", {}, marked("warning", "The last run failed: ", quoted(row.error))),
+        row.warning && h("p", {}, marked("warning", quoted(row.warning))),
       ],
       row.running ? marked("busy", "Running") : row.next_unix_s ? date(row.next_unix_s * 1000) : "Unknown",
       view.button("Run now…", {

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 
+/** @import { Listing } from "./cli.js" */
 /** @import { Content, Part } from "./dom.js" */
 
 const CIRCLE = "M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13z";
@@ -54,6 +55,20 @@ export function table(headings, rows) {
   return h("table.list", {}, h("thead", {}, head), h("tbody", {}, body));
 }
 
+/**
+ * @template Row
+ * @param {Listing<Row> | null} listing
+ * @param {string} empty
+ * @param {(rows: Row[]) => Content} describe
+ */
+export function listed(listing, empty, describe) {
+  if (!listing) return marked("busy", "Reading…");
+  const content = listing.rows.length ? describe(listing.rows) : h("p", {}, prose(empty));
+  return h("div", {},
+    listing.error === null ? content : h("p", {}, marked("unknown", "This list is unknown: ", prose(listing.error))),
+    note(`Read at ${timeOfDay(listing.readMs)}.`));
+}
+
 /** @param {Content[]} content */
 export function note(...content) {
   return h("p.note", {}, ...content);
@@ -66,6 +81,14 @@ export function note(...content) {
  */
 export function prose(text) {
   return text.split(/`([^`]*)`/).map((part, index) => index % 2 ? h("code", {}, part) : part);
+}
+
+/**
+ * Like `prose` for text that may have names from clients. It only puts quotation marks in the place of backticks.
+ * @param {string} text
+ */
+export function quoted(text) {
+  return text.replace(/`([^`]*)`/g, "“$1”");
 }
 
 /** @param {string} text */
