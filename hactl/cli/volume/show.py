@@ -61,7 +61,7 @@ def look(name: str) -> tuple[ClusterStatus, VolumeStatus]:
 def summarize(volume: VolumeStatus, state: ClusterStatus, names: Mapping[str, str]) -> str:
     """Leaves out what does not apply. `names` has the local disks as they are written in commands, by WWID."""
     problems = [each for each in state.problem_details if each.volume == volume.name]
-    exports = [line.split()[0] for line in volume.exports]
+    exports = ["/"] * bool(volume.clients) + [line.split()[0] for line in volume.exports]
     more = f"and {len(exports) - _EXPORTS_NAMED} more" if exports[_EXPORTS_NAMED:] else ""
     settings = (
         f"NFS {', '.join(volume.nfs_versions)}" if volume.nfs_versions else "",
@@ -96,7 +96,7 @@ def summarize(volume: VolumeStatus, state: ClusterStatus, names: Mapping[str, st
 
 def _disks(volume: VolumeStatus, names: Mapping[str, str]) -> Iterator[str]:
     sick = {leg.wwid: f"{leg.reason} ({leg.action})" for leg in volume.sick_legs}
-    for disk in volume.disks:
+    for disk in sorted(volume.disks, key=lambda disk: disk.state == "witness"):
         role = "mirror witness" if disk.state == "witness" else disk.state
         facts = role, "unreachable" if disk.reachable is False else "", sick.get(disk.wwid, "")
         yield f"{names.get(disk.wwid) or disk.node or disk.wwid}: {', '.join(filter(None, facts))}"
