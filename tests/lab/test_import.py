@@ -12,7 +12,7 @@ from hwlab.machines.guests import host_dir, lun_file
 from tests.lab.labs import HERE, WritingClient, locks, served_lab
 
 pytestmark = [pytest.mark.lab, pytest.mark.long]
-SHOW_LABELS, OVERLAY, MOUNT_LUN, MOUNT_LVM, MOUNT_MD, MOUNT_THIN = re.findall(
+SHOW_LABELS, OVERLAY, MOUNT_LUN, MOUNT_LVM, MOUNT_MD, MOUNT_THIN, CLEAN_UP = re.findall(
     r"```sh\n(.*?)```", (HERE.parents[1] / "docs/recipes/read-without-hactl.md").read_text(), re.DOTALL
 )
 ADDRESSES = {"v1": "10.77.1.50", "lvm": "10.77.1.51", "local": "10.77.1.52", "md": "10.77.1.53"}
