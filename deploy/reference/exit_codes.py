@@ -29,6 +29,7 @@ SPECIAL = (
     ("preflight", Exit.DEGRADED, "The storage does not meet a requirement."),
     ("volume check", Exit.DEGRADED, "The file system is damaged and was not repaired."),
     ("volume compare", Exit.DEGRADED, "The legs of the mirror differ."),
+    ("volume remove --wipe", Exit.DEGRADED, "A disk was not erased."),
     ("upgrade --check", Exit.DEGRADED, "The cluster cannot spare one of its nodes."),
     ("preflight", Exit.UNKNOWN, "A requirement other than the optional `persistence` could not be tested."),
     ("fence", Exit.UNKNOWN, "The fencing level given with `--level` is not confirmed yet."),

@@ -118,8 +118,8 @@ def main() -> None:
       3  The outcome is unknown, or `preflight` could not test everything.
       4  hactld does not answer.
       5  A problem was found by `status --check`, `doctor`, `preflight`,
-         `check`, `volume check`, `volume compare`, `config check` or
-         `upgrade --check`.
+         `check`, `volume check`, `volume compare`, `config check`,
+         `volume remove --wipe` or `upgrade --check`.
       `lock` has its own exit codes.
     """
     from hactl.config import installation

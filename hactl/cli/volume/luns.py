@@ -103,7 +103,8 @@ def volume_replace_lun(
     """Replace a LUN of a volume while clients use it.
 
     The data is copied from OLD to the empty disk NEW, and OLD then loses its label and partitions, but is NOT erased.
-    The volume must have been created with --stack. hactld finishes the replacement even if the command is interrupted.
+    The volume must be on local disks, or have been created with --stack. hactld finishes the replacement even if the
+    command is interrupted.
 
     If OLD is permanently gone, name it by its WWID. A volume with --stack md is suspended or down in that case. NEW
     takes the place of OLD, and the volume is served again while the data is copied.
