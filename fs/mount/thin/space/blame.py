@@ -22,14 +22,14 @@ class Blame:
     def after(self, written: Mapping[str, int], used: int, memory: int) -> Blame:
         """Overwrites have needed `used` blocks since the last reading. Blame fades within about `memory` blocks.
 
-        A counter begins at zero again whenever the exports change."""
+        A counter begins at zero again whenever the exports change. A reading that has failed is empty."""
         new = {name: now - old if now >= (old := self.written.get(name, 0)) else now for name, now in written.items()}
         fading, total = math.exp(-used / max(memory, 1)), sum(new.values())
         blocks = {name: left for name, count in self.blocks.items() if (left := count * fading) >= 1}
         for name, count in new.items():
             if count and used:
                 blocks[name] = blocks.get(name, 0) + min(used * count / total, count / _PAGE_BYTES)
-        return Blame(written=written, blocks=blocks)
+        return Blame(written=written or self.written, blocks=blocks)
 
     def culprits(self, least: int) -> frozenset[str]:
         least_blocks = max(least, max(self.blocks.values(), default=0) / 8)

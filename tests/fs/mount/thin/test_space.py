@@ -229,6 +229,8 @@ def test_a_client_that_rewrites_the_same_blocks_is_not_blamed():
     blame = Blame().after({"logger": 900 * MIB}, 0, 1000).after({"logger": 901 * MIB, "copier": 40 * MIB}, 640, 1000)
     assert blame.culprits(10) == {"copier"}
     assert not Blame().after({"logger": 4096}, 640, 1000).culprits(10), "a program on the primary took the blocks"
+    after_a_failure = blame.after({}, 0, 1000).after({"logger": 902 * MIB, "copier": 80 * MIB}, 640, 1000)
+    assert after_a_failure.culprits(10) == {"copier"}
 
 
 def test_the_bytes_of_a_client_are_added_up_over_its_exports(tmp_path):
