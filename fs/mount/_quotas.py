@@ -15,7 +15,6 @@ import struct
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from itertools import count
 from operator import attrgetter
 from pathlib import Path
 from posixpath import join
@@ -170,7 +169,7 @@ class ExportQuotas:
     def _assign(self, top: str, project: int, others: Mapping[str, int], reached: str) -> Iterator[None]:
         """A directory gets the project BEFORE it is listed, so that newer files inherit it. The entries are visited in
         the order of their names, and those before `reached` are left out."""
-        paths, visited, first = [(top, True)], count(1), reached.split("/")
+        paths, visited, first = [(top, True)], 0, reached.split("/")
         while paths:
             path, is_directory = paths.pop()
             if (is_old := path.split("/") < first) and not within(reached, path):
@@ -181,7 +180,7 @@ class ExportQuotas:
                     for entry in sorted(os.scandir(file) if is_directory else (), key=attrgetter("name"), reverse=True):
                         if (inner := entry.is_dir(follow_symlinks=False)) or entry.is_file(follow_symlinks=False):
                             paths.append((join(path, entry.name), inner))
-            if not is_old and next(visited) % _BATCH == 0:
+            if not is_old and (visited := visited + 1) % _BATCH == 0:
                 self._note_reached(top, path)
             yield
 
