@@ -13,15 +13,18 @@ import errno
 import itertools
 import os
 import shutil
-import sqlite3
 import stat
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from fs import peers
 from fs.kernel._directory import open_below
 from fs.nfs.tracking.recorded import HASH_BYTES_MAX, NAME_BYTES_MAX
 from fs.peers import Seen
 from fs.shared._libc import Descriptor
+
+if TYPE_CHECKING:
+    from sqlite3 import Connection
 
 _DIRECTORY = ".ha"
 _DATABASE = "main.sqlite"
@@ -52,12 +55,15 @@ def read_clients(top: Path, scratch: Path, below: tuple[str, ...] = (_DIRECTORY,
     files = _read_database_files(top, below)
     if files is None:
         return None
+    import sqlite3  # It takes over 1 MB, and hactld needs it at most once for each volume.
+
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(mode=0o700, parents=True)
     try:
         for name, content in files.items():
             (scratch / name).write_bytes(content)
         with contextlib.closing(sqlite3.connect(scratch / _DATABASE)) as database:
+            database.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _VALUE_BYTES_MAX)
             return _query_clients(database)
     except (sqlite3.Error, TypeError, ValueError) as error:
         raise UnusableDatabase(repr(error)) from error  # SQLite's messages can quote text that a client chose.
@@ -99,9 +105,8 @@ def _read_database_files(top: Path, below: tuple[str, ...]) -> dict[str, bytes] 
     return files
 
 
-def _query_clients(database: sqlite3.Connection) -> dict[bytes, bytes]:
+def _query_clients(database: Connection) -> dict[bytes, bytes]:
     """The layout is that of nfsdcld 2.6 (utils/nfsdcld/sqlite.c). Its `recovery` epoch is 0 outside a grace period."""
-    database.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _VALUE_BYTES_MAX)
     database.set_progress_handler(lambda: 1, _SQLITE_STEPS_MAX)
     kinds = {kind for (kind,) in database.execute("SELECT DISTINCT type FROM sqlite_master")}
     if not kinds:  # nfsdcld has not used it yet.

@@ -13,7 +13,6 @@ import signal
 import stat
 from dataclasses import dataclass
 from pathlib import Path
-from xml.etree import ElementTree
 
 from nodewatch.config.options import Agent
 
@@ -63,6 +62,8 @@ async def is_off(agent: Agent, directory: Path = DIRECTORY) -> bool:
 
 async def check(agent: Agent, directory: Path = DIRECTORY) -> None:
     """Raises PowerUnknown unless it is installed here, switches power, and its secret can be read."""
+    from xml.etree import ElementTree  # Only a cluster with fence agents needs its memory.
+
     _secret(agent)
     run = await _execute(agent, "action=metadata\n", directory)
     try:

@@ -21,6 +21,8 @@ class Outcome:
 
 
 REFUSALS: dict[str, Outcome] = {
+    "hactl export set v1 /home --quota 600G": Outcome(1, "/home is not exported"),
+    "hactl volume quota v1 alice 30G": Outcome(2, "knows no user 'alice'"),
     "hactl volume backup restic v1 rebuild-index": Outcome(1, "has no restic destination"),
     "hactl volume backup run v1 restic": Outcome(1, "has no restic destination"),
     "hactl volume compare v1": Outcome(1, "has no legs to compare"),
