@@ -1,5 +1,6 @@
 """Each part of the benchmark keeps its records, and docs/measurements.md and the README show the newest ones."""
 
+import shutil
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -27,7 +28,7 @@ TABLE = partial(cases.table, rows=["kill", "move"], baselines={"move": "kill"})
 @pytest.fixture
 def scratch_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("RECORD", "README"):
-        monkeypatch.setattr(page, name, getattr(page, name).copy_into(tmp_path))
+        monkeypatch.setattr(page, name, Path(shutil.copy(getattr(page, name), tmp_path)))
     monkeypatch.setattr(page, "PAGE", tmp_path / "page.md")
     tables = "".join(f"{page.begin(part)}old {part}\n{page.END}" for part in ("headline", "first", "second"))
     page.PAGE.write_text(f"before\n{tables}after\n")
