@@ -10,33 +10,21 @@ the loop device keeps the disk open exclusively. A later mount therefore cannot 
 
 from __future__ import annotations
 
-import fcntl
 import os
-import struct
 from contextlib import suppress
 
 from fs.errors import FsError
+from fs.kernel import _loop
 from fs.kernel._tools import load_modules
 from fs.mount.durability import xfs_log
 from fs.shared import _libc
-
-_CONTROL = "/dev/loop-control"
-_GET_FREE, _CONFIGURE = 0x4C82, 0x4C0A  # LOOP_CONFIGURE exists since Linux 5.8.
-_AUTOCLEAR = 4
-_LOOP_CONFIG = struct.Struct("=II52xI240x")
-"""struct loop_config: the backing file, the block size and `lo_flags`."""
 
 
 def prepare(volume: str) -> None:
     """Loads the loop module and creates a free device, which would take too long during a failover."""
     with suppress(OSError, FsError):
         load_modules(volume, ["loop"])
-        _free_loop_device()
-
-
-def _free_loop_device() -> str:
-    with open(_CONTROL, "rb", buffering=0) as control:
-        return f"/dev/loop{fcntl.ioctl(control, _GET_FREE)}"
+        _loop.free_device()
 
 
 def replay(device: str, options: str) -> bool:
@@ -47,9 +35,7 @@ def replay(device: str, options: str) -> bool:
         if xfs_log.ends_cleanly(lambda first, count: os.pread(log.fileno(), count * size, first * size)):
             return False
     disk = os.open(device, os.O_RDWR | os.O_EXCL)
-    with _libc.Descriptor(disk), open(_free_loop_device(), "r+b", buffering=0) as loop:
-        fcntl.flock(loop, fcntl.LOCK_EX)  # udev leaves a locked device alone.
-        fcntl.ioctl(loop, _CONFIGURE, _LOOP_CONFIG.pack(disk, size, _AUTOCLEAR))
-        _libc.mount_briefly(loop.name, "xfs", options.split(","))
+    with _libc.Descriptor(disk), _loop.attached(disk, size) as loop:
+        _libc.mount_briefly(loop, "xfs", options.split(","))
         os.fsync(disk)
     return True
