@@ -53,8 +53,8 @@ SMALL_BYTES = 64 << 30
 _ROOT_PERCENT_MAX, _ROOT_BYTES_MAX = 0.5, 64 << 20
 """ext4 keeps this much for root, so that hactl can still create its own files on a volume that users have filled."""
 _POOL_JOURNAL_MIB, _POOL_JOURNAL_FROM_BYTES = 32, 2 << 30
-"""A snapshot shares ext4's journal, so the first round through it copies each block and commits the pool. mkfs would
-make it up to 1 GiB on a larger disk than this, although hactld empties it every 8 MiB."""
+"""After a snapshot, ext4's journal needs new blocks from the pool, and only a small one can get them all at once.
+mkfs would make it up to 1 GiB on a larger disk than this, although hactld empties it every 8 MiB."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,7 +65,7 @@ class FileSystem(MountPoint):
         self.quotas = ExportQuotas(spec.device, self.export)
         self.layer = NoLayer()
         if spec.pool_uuid:
-            self.snapshots = ThinSnapshots(spec, self.stack, run_directory, self._empty_journal)
+            self.snapshots = ThinSnapshots(spec, self.stack, run_directory, self.write_back, self._journal)
             devices = PoolDevices(spec.name, spec.pool_uuid, self.stack.device)
             self.layer = ThinLayer(self, devices, self.snapshots, run_directory)
 
@@ -192,9 +192,6 @@ class FileSystem(MountPoint):
         """Runs while clients are still served, so that the unmount has little left to write."""
         if not self.stack.kind:
             self.drop_names()
-        self._empty_journal()
-
-    def _empty_journal(self) -> None:
         if self.mounted() is Mounted.OURS:
             self._sync()
             self._journal.empty()

@@ -9,6 +9,7 @@ import os
 import re
 import struct
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from fs.kernel._device import ioctl, kernel_name
@@ -29,6 +30,7 @@ _XFS_SHORT_BYTES = 128 << 10
 _CATCH_UP_S = 0.05
 """Writers that a checkpoint has stopped get this long to finish. Otherwise a planned move would add to their pause."""
 _CHECKPOINT = 0x4004662B  # EXT4_IOC_CHECKPOINT, since Linux 5.13
+_DISCARD, _ZERO_OUT = 1, 2
 _XFS_GEOMETRY = 0x8100587E  # XFS_IOC_FSGEOMETRY
 
 _log = logging.getLogger(__name__)
@@ -55,6 +57,12 @@ class Journal:
 
     def empty(self) -> None:
         """Leaves the unmount as little as possible to write."""
+
+    @contextlib.contextmanager
+    def left_out(self, *, zeroes: bool, has_room: bool) -> Iterator[None]:
+        """Surrounds the creation of a thin snapshot. The pool `zeroes` new blocks, and `has_room` for a journal."""
+        self.empty()
+        yield
 
     def probe(self) -> None:
         """Raises OSError with EIO if the journal was aborted. It waits for the disk."""
@@ -132,6 +140,7 @@ class Ext4Journal(Journal):
 
     _statistics: Path | None = None
     _backlog = Backlog()
+    _commits_at_snapshot = 0
     _is_failing = _is_stopping = _has_fast_commits = False
 
     def prepare(self, options: str, *, expect_clean: bool) -> None:
@@ -145,13 +154,28 @@ class Ext4Journal(Journal):
         self._is_stopping = True
         JOBS.stop(f"journal-{self._volume}")
         self._statistics, self._backlog, self._is_failing = None, Backlog(), False
+        self._commits_at_snapshot = 0
         _backlog_bytes.pop(self._volume, None)
 
-    def empty(self) -> None:
+    def empty(self, erase: int = 0) -> None:
         """The unmount would flush the disk's cache twice for each transaction in the journal."""
         with contextlib.suppress(OSError):
-            self.checkpoint()
+            self.checkpoint(erase)
             time.sleep(_CATCH_UP_S)
+
+    @contextlib.contextmanager
+    def left_out(self, *, zeroes: bool, has_room: bool) -> Iterator[None]:
+        """The journal's blocks return to the pool first, so the snapshot gets none. A pool that does not zero could
+        later hand out a block with old transactions instead."""
+        self.empty(_DISCARD if zeroes else 0)
+        yield
+        with contextlib.suppress(OSError, ValueError):  # Each commit then gets its blocks itself.
+            commits, found = Commits.parse(_libc.read_text(self.find_statistics())), self._superblock()
+            written_bytes = (commits.count - self._commits_at_snapshot) * commits.average_bytes
+            self._commits_at_snapshot = commits.count
+            if has_room and found and journal.is_worth_filling(found.journal_bytes, written_bytes):
+                time.sleep(_CATCH_UP_S)
+                self.checkpoint(_ZERO_OUT)
 
     def probe(self) -> None:
         """ext4 notices an aborted journal only at the next change, which it then records as an error of the file
@@ -176,23 +200,25 @@ class Ext4Journal(Journal):
         with _libc.Descriptor(os.open(self._device, os.O_RDONLY | os.O_CLOEXEC)) as fd:
             _libc.write_back(fd)
 
-    def checkpoint(self) -> None:
+    def checkpoint(self, erase: int = 0) -> None:
         """Stops all writers until the journal is empty. It does nothing with fast commits, where it can deadlock.
 
         The ioctl holds `j_barrier` while it waits for a commit. That commit waits for a fast commit that has begun,
         and `jbd2_fc_begin_commit` waits for `j_barrier` (seen on Linux 6.12.113)."""
         self._has_fast_commits = self.uses_fast_commits()
         if not self._has_fast_commits:
-            ioctl(self._mount_point, _CHECKPOINT, bytes(4))
+            ioctl(self._mount_point, _CHECKPOINT, struct.pack("=I", erase))
 
     def uses_fast_commits(self) -> bool:
         """A mount keeps using them after tune2fs has removed the feature, which only its statistics show."""
         statistics = _libc.try_read_text(EXT4 / kernel_name(self._device) / "fc_info")
         if re.search(r"^[1-9]\d* (commits|ineligible)$", statistics, re.MULTILINE):
             return True
+        return (found := self._superblock()) is not None and found.fast_commit
+
+    def _superblock(self) -> superblock.SuperBlock | None:
         with open(self._device, "rb", buffering=0) as device:  # The mount keeps its superblock in the cache.
-            found = superblock.parse(device.read(superblock.BYTES_NEEDED))
-        return found is not None and found.fast_commit
+            return superblock.parse(device.read(superblock.BYTES_NEEDED))
 
     def _step(self) -> float:
         try:

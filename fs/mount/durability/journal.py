@@ -18,6 +18,8 @@ BUSY_POLL_S, IDLE_POLL_S = 0.1, 1.0
 _BYTES_PER_REQUEST = {"ext4": 64 << 10, "xfs": 4 << 10}
 """How much of a journal is replayed in the time of one disk request, fitted to small files in the lab. ext4 reads its
 journal in sequence and writes each block once. XFS waits for the writes of each transaction before it goes on."""
+_FILLED_BYTES_MAX = 32 << 20
+"""A new ext4 with snapshots has no larger journal."""
 _BLOCK_BYTES = 4096
 _SECTOR_BYTES = 512
 
@@ -68,6 +70,14 @@ class Backlog:
 
     def is_due(self, now_s: float) -> bool:
         return self.since_s is not None and (self.size_bytes >= BACKLOG_MAX_BYTES or now_s - self.since_s >= AGE_MAX_S)
+
+
+def is_worth_filling(journal_bytes: int, written_bytes: int) -> bool:
+    """Decides whether a journal gets all its blocks from the snapshot pool at once, given what it wrote between the
+    last two snapshots. Otherwise every second commit needs a new block, and therefore a commit of the pool.
+
+    Filling stops all writers, so it is limited to small journals. It costs as much as a sixth of those commits."""
+    return journal_bytes <= min(_FILLED_BYTES_MAX, 4 * written_bytes)
 
 
 def replay_ms(fstype: str, backlog_bytes: int, request_ms: float) -> float:

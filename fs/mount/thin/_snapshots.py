@@ -16,6 +16,7 @@ from fs.kernel import _device
 from fs.model import VolumeSpec
 from fs.mount._mount import SRV
 from fs.mount._quotas import STEP_S
+from fs.mount.durability._journal import Journal
 from fs.mount.snapshots import PoolUsage, Snapshot, made_unix_s
 from fs.mount.thin._mounts import MountedSnapshots
 from fs.mount.thin.changes import DAY_S
@@ -31,11 +32,11 @@ _FORECAST_DAYS_MAX, _CLIENTS_MAX = 999, 16
 
 
 class ThinSnapshots(MountedSnapshots):
-    """`flush` leaves a freeze little to write."""
+    """`sync` commits the file system, which leaves a freeze little to write."""
 
-    def __init__(self, spec: VolumeSpec, stack: Stack, run: Path, flush: Callable[[], None]) -> None:
+    def __init__(self, spec: VolumeSpec, stack: Stack, run: Path, sync: Callable[[], None], journal: Journal) -> None:
         super().__init__(spec, stack, run)
-        self._flush = flush
+        self._sync, self._journal = sync, journal
         self._most_free = 0
         """The most free blocks that the pool has had since the last trim."""
         self._least_unused = 0
@@ -185,8 +186,11 @@ class ThinSnapshots(MountedSnapshots):
     def _make(self, unix_s: int, *, scheduled: bool) -> str:
         if self._guard.space.state.metadata_percent >= METADATA_REFUSE:
             raise NotPossible(self._spec.name, "the metadata of its snapshots is almost full", "remove some first")
-        self._flush()
-        with self._true_modes():
+        self._sync()
+        space = self._guard.space
+        has_room = space.state.free_blocks > 2 * reserve_blocks(space.layout) and not self._guard.is_tight
+        zeroes = self._pool.devices.zeroes_new_blocks()
+        with self._journal.left_out(zeroes=zeroes, has_room=has_room), self._true_modes():
             return self._pool.make(unix_s, scheduled=scheduled)
 
     def hold(self, name: str, tag: str, *, held: bool) -> None:
@@ -219,7 +223,8 @@ class ThinSnapshots(MountedSnapshots):
         """Returns where to continue, or None at the end."""
         if not start:
             self._trim_began_s, self._least_unused = time.monotonic(), self._guard.allowance.unused
-            self._flush()  # The blocks of a deleted file are not free before the journal has been committed.
+            self._sync()  # The blocks of a deleted file are not free before the journal has been committed.
+            self._journal.empty()
         layout, until_s = self._pool.catalog.layout, time.monotonic() + STEP_S
         for offset in range(start, layout.volume_blocks * layout.block_bytes, _TRIM_BYTES):
             if offset > start and time.monotonic() > until_s:

@@ -4,6 +4,7 @@ import struct
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -59,7 +60,7 @@ class FakeExt4(Ext4Journal):
     def write_metadata(self) -> None:
         self.calls.append("write")
 
-    def checkpoint(self) -> None:
+    def checkpoint(self, erase=0) -> None:
         self.calls.append("checkpoint")
         if self.calls.count("checkpoint") == 1:
             raise OSError("no descriptor is free")
@@ -121,6 +122,26 @@ def test_fast_commits_rule_out_the_ioctl_even_if_the_feature_was_removed(
     for call in (ext4.checkpoint, ext4.probe, ext4.empty):
         call()
     assert len(made) == 3 * calls
+
+
+@pytest.mark.parametrize(
+    ("journal_mib", "written_mib", "has_room", "fills"),
+    [(32, 8, True, True), (32, 7, True, False), (32, 8, False, False), (64, 500, True, False)],
+)
+def test_a_snapshot_gets_no_journal_and_only_a_small_busy_one_is_filled_afterwards(
+    tmp_path, monkeypatch, journal_mib, written_mib, has_room, fills
+):
+    (tmp_path / "sdb2-8").mkdir()
+    (tmp_path / "sdb2-8/info").write_text(statistics(written_mib * 32))
+    ext4, calls = Ext4Journal("v1", "/dev/sdb2", tmp_path), []
+    monkeypatch.setattr(_journal, "JBD2", tmp_path)
+    monkeypatch.setattr(_journal, "ioctl", lambda *arguments: calls.append(*struct.unpack("=I", arguments[2])))
+    monkeypatch.setattr(ext4, "_superblock", lambda: Mock(journal_bytes=journal_mib << 20, fast_commit=False))
+    for zeroes in (True, False):
+        with ext4.left_out(zeroes=zeroes, has_room=has_room):
+            calls.append("snapshot")
+    discard, zero_out = 1, 2
+    assert calls == [discard, "snapshot", *[zero_out] * fills, 0, "snapshot"]
 
 
 def test_an_aborted_journal_counts_for_its_own_device_until_the_next_mount(tmp_path, monkeypatch):

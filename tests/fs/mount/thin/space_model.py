@@ -5,7 +5,7 @@ from collections import Counter
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 from fs.mount.thin import _pool, _snapshots
 from fs.mount.thin.catalog import PoolState
@@ -115,7 +115,7 @@ class Volume:
         self._monkeypatch.setitem(_pool.ACTIVE, "disk", self.pool)
         self._monkeypatch.setitem(_guard.GUARDS, "disk", self.guard)
         spec = SimpleNamespace(name="v1")
-        self.snapshots = _snapshots.ThinSnapshots(spec, Mock(device="disk"), Path("/nonexistent"), lambda: None)
+        self.snapshots = _snapshots.ThinSnapshots(spec, Mock(device="disk"), Path(), lambda: None, MagicMock())
         self.snapshots._true_modes = nullcontext
         self.guard.limit_now()
 

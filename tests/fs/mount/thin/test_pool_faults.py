@@ -54,7 +54,7 @@ class Disk:
 
     volume, storage = "v1", "disk"
     load_metadata = load_pool = load_volume = drop_snapshots = settle_superblock = Mock(return_value=False)
-    replace_volume = release = Mock()
+    replace_volume = release = zeroes_new_blocks = Mock()
     was_cancelled = False
 
     def __init__(self, monkeypatch, draw, risk=0.0):
