@@ -67,6 +67,7 @@ class Rig:
     def assemble(self, legs: str = "ab") -> None:
         self.device.disassemble()
         self.device.assemble({leg: self.disks[leg] for leg in legs}, 2, self.data_bytes)
+        self.device._merger.insert()
 
     def wait(self, done: Callable[[], bool]) -> None:
         deadline_s = time.monotonic() + 3 * CLEAR_S + 25
@@ -109,6 +110,7 @@ class Rig:
         self.wait(lambda: self.step(copy, source, 16 * MIB) or (copy.is_verified and self.device.idle()))
         self.device.copier.confirm(leg)
         self.device.copier.rest()
+        self.device._merger.insert()
         self.unverified = ()
         assert self.device.legs(leg) == {leg: LegCondition.SYNCED}
 
@@ -585,6 +587,35 @@ def dirty_pages(folder):
         rig.close()
 
 
+def merged(folder):
+    """Returns what 200 commits cause, whether the merger holds a write that a leg fails, and what it leaves behind."""
+    rig, point, loops = Rig(folder, 64 * MIB, 64 * MIB), folder / "mounted", ("losetup", "-nO", "BACK-FILE")
+    rig.spoil("b")
+    rig.assemble()
+    stable = Path("/sys/block", Path(rig.device.data).resolve().name, "queue/stable_writes").read_text().strip()
+    output("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0", rig.device.data)
+    output("mount", "--mkdir", rig.device.data, str(point))
+    counters = Path("/sys/block", Path(rig.device._array.device).name, "stat")
+    writes, flushes = int(counters.read_text().split()[4]), rig.flushes("a")
+    output("dd", "if=/dev/urandom", f"of={point}/log", "bs=4k", "count=200", "oflag=dsync")
+    writes, flushes = int(counters.read_text().split()[4]) - writes, rig.flushes("a") - flushes
+    output("umount", str(point))
+
+    _dm.load("fallible-b", ((DATA_AT + 64 * MIB) >> 9, "error"))
+    writer = threading.Thread(target=write, args=(rig.device.data, 0, block_for(1)))
+    writer.start()
+    rig.wait(lambda: rig.device.legs("b")["b"] is LegCondition.FAILED)
+    writer.join(1)
+    held = writer.is_alive()
+    rig.device.cut(["b"])
+    rig.device.unblock("b")
+    writer.join()
+    seen = {"held": held, "written": read(rig.disks["a"], DATA_AT) == block_for(1), "stable": stable == "1"}
+    seen["existed"] = "md_hactl" in output(*loops)
+    rig.close()
+    return {"writes": writes / 200, "flushes": flushes / 200, "removed": "md_hactl" not in output(*loops), **seen}
+
+
 def compared(folder):
     """The legs differ in one block, and each has a bad sector that a write heals."""
     rig, start = Rig(folder, 16 * MIB, 16 * MIB), DATA_AT - RECORDS_AT
@@ -642,7 +673,7 @@ def announced(folder):
 SCENARIOS = (
     announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
     bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first, dirty_pages, lost_on_both,
-    frozen_marks,
+    frozen_marks, merged,
 )  # fmt: skip
 
 if __name__ == "__main__":

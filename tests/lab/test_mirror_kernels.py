@@ -50,6 +50,11 @@ def test_a_disk_that_gains_a_write_cache_gets_every_flush(drive):
     assert min(drive("gained_cache").values()) >= 100
 
 
+def test_a_commit_reaches_md_in_one_piece_with_its_flushes_and_waits_for_a_failed_leg(drive):
+    print(seen := drive("merged"))
+    assert seen.pop("writes") < 3.5 and seen.pop("flushes") >= 2 and all(seen.values())
+
+
 def test_a_range_that_md_skips_fails_the_copy_and_is_repeated_by_the_next_owner(drive):
     print(seen := drive("skipped_range"))
     assert seen["failure"] and seen["missing"] == 0 and seen["write"] in ("done", "held")

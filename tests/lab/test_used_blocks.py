@@ -21,7 +21,7 @@ SUMS = "cd /srv/v2/export && find . -type f -print -o -name .snapshots -prune | 
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
-    lines = [f"hosts.{node}.disks_mb = [64, {DISK_MIB}, {DISK_MIB}]" for node in ("n1", "n2")]
+    lines = [f"hosts.{node}.disks_mb = [64, {DISK_MIB}, {DISK_MIB}, {DISK_MIB}]" for node in ("n1", "n2")]
     lines.append("timing = { overdue_ms = 5000, lease_ms = 5900, daemon_hang_ms = 6000 }")
     with served_lab("used", write_topology(tmp_path_factory.mktemp("lab"), "local", *lines)) as made:
         yield made
@@ -31,14 +31,13 @@ def volume(lab):
     return status([lab.hosts["n3"]])["volumes"][-1]
 
 
-def shares(lab, work):
+def shares(lab, work, disks=(("n1", "ubdc"), ("n2", "ubdc"), ("n2", "ubdd"))):
     """Returns how much each disk has read and written during the work, as shares of its size."""
 
     def counters():
         rows = {(node, disk): lab.hosts[node].sh(f"cat /sys/block/{disk}/stat").split() for node, disk in disks}
         return {f"{node}:{disk}": (int(row[2]), int(row[6])) for (node, disk), row in rows.items()}
 
-    disks = [("n1", "ubdc"), ("n2", "ubdc"), ("n2", "ubdd")]
     before = counters()
     work()
     found = {
@@ -49,12 +48,44 @@ def shares(lab, work):
     return found
 
 
+def scramble(lab, node, number):
+    with (host_dir(lab.name, node) / f"disk{number}.img").open("r+b") as image:
+        image.seek(4 * MIB)
+        image.writelines(os.urandom(MIB) for _ in range(DISK_MIB - 5))
+
+
+def test_a_growth_copies_little_and_a_snapshot_gets_no_journal(lab):
+    n1, nodes, table = lab.hosts["n1"], ("n1", "n2"), "--table '0 {} linear /dev/ubde 0'".format
+    for node in nodes:
+        scramble(lab, node, 4)
+        lab.hosts[node].sh(f"dmsetup create growing {table(DISK_MIB << 10)}")
+    n1.sh(f"{ADD.replace('ubdc', '/dev/mapper/growing').replace('v2', 'v3')} --snapshots --force", timeout_s=180)
+    server = lab.hosts[volume(lab)["server"]]
+
+    def grow():
+        for node in nodes:
+            lab.hosts[node].sh(f"dmsetup load growing {table(DISK_MIB << 11)} && dmsetup resume growing")
+        n1.sh("hactl volume grow v3", timeout_s=180)
+        wait_until(lambda: not re.search("resync", server.sh("cat /proc/mdstat")), "md to be idle", 120)
+
+    assert max(map(max, shares(lab, grow, [(node, "ubde") for node in nodes]).values())) < 0.1
+    server.sh("dd if=/dev/urandom of=/srv/v3/export/large bs=1M count=550 conv=fsync", timeout_s=180)
+
+    append = "dd if=/dev/urandom of=/srv/v3/export/log bs=4k count=600 oflag=dsync,append conv=notrunc"
+    flushes = "awk '{print $16}' /sys/block/ubde/stat"
+    server.sh(f"{append} && hactl volume snapshot create v3", timeout_s=120)
+    before, after = map(int, server.sh(f"{flushes} && {append} && {flushes}", timeout_s=120).split())
+    assert 2 <= (after - before) / 600 < 2.4, "each commit of the pool needs two more"
+    wait_until(lambda: volume(lab)["snapshots"]["count"] >= 1, "the snapshot")
+    assert volume(lab)["snapshots"]["used_bytes"] < 8 * MIB
+    assert "are identical" in n1.sh("hactl volume compare v3", timeout_s=300)
+    n1.sh("hactl volume stop v3 && hactl volume remove v3 --yes", timeout_s=180)
+
+
 def test_a_replacement_and_a_comparison_cover_only_what_files_and_snapshots_use(lab):
     n1, n2 = lab.hosts["n1"], lab.hosts["n2"]
     for node, number in (("n1", 2), ("n2", 2), ("n2", 3)):
-        with (host_dir(lab.name, node) / f"disk{number}.img").open("r+b") as image:
-            image.seek(4 * MIB)
-            image.writelines(os.urandom(MIB) for _ in range(DISK_MIB - 5))
+        scramble(lab, node, number)
     created = shares(lab, lambda: print(n1.sh(f"{ADD} --snapshots --force", timeout_s=180)))
     assert max(created["n1:ubdc"]) < 0.2
     if volume(lab)["server"] != "n1":

@@ -165,8 +165,24 @@ class MdArray:
         for name in self.top_devices():
             _dm.resume(name)
 
+    def route(self, part: str, *, writes: str = "", flushes: str = "") -> None:
+        """Sends them through other devices of md's size, or else to md, which always gets the reads.
+
+        Clients wait only for the requests in flight. A freeze would make them wait for the whole page cache."""
+        sectors = {each: (_dm.status(f"{self.name}-{each}") or ("", 0, ""))[1] for each in TOP}
+        start = sectors["records"] if part == "data" else 0
+        routes = " ".join(f"{device} {start} 0" for device in (self.device, writes, flushes))
+        table = f"delay {routes}" if writes else f"linear {self.device} {start}"
+        demand_stable_writes(_dm.load(f"{self.name}-{part}", (sectors[part], table), freeze=False))
+
     def top_devices(self) -> set[str]:
         return {f"{self.name}-{part}" for part in TOP}.intersection(_dm.names(self.name))
+
+
+def demand_stable_writes(device: str) -> None:
+    """Each leg gets a page separately, so the legs would differ if the file system changed it during the write.
+    Linux 6.12 forgets this setting with each new table."""
+    Path("/sys/block", os.path.basename(device), "queue/stable_writes").write_text("1")
 
 
 def admit_first_writes(md: Path, within_s: float) -> None:

@@ -1,6 +1,7 @@
 """A mirror in the kernel that acknowledges no write which one leg lacks, until it is told to.
 
     records, data       linear: what clients' records and the file system are on
+    merger              except during a copy: a loop device that joins adjacent writes of the data
     shield              during a copy: it holds every write from the first that md refuses
     md raid1            no superblock: the volume's label alone says which legs have the data
     leg                 delay 0: reads go to the disk, writes and flushes to its guard
@@ -32,11 +33,12 @@ from fs.kernel._device import device_number, has_write_cache, kernel_name
 from fs.kernel._tools import load_modules
 from fs.mount import _udev
 from fs.mount.mirror import _growth
-from fs.mount.mirror._array import TOP, MdArray, admit_first_writes
+from fs.mount.mirror._array import TOP, MdArray, admit_first_writes, demand_stable_writes
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._bitmaps import BITMAP_AT, flush
 from fs.mount.mirror._copier import Copier
 from fs.mount.mirror._layers import is_intact, remove_mapped
+from fs.mount.mirror._merger import Merger
 from fs.mount.mirror._reader import LegReader, in_background
 from fs.mount.mirror._scrub import cancel_scrub
 from fs.mount.mirror._shield import Shield
@@ -72,7 +74,7 @@ class MirrorDevice:
         self._layers, self._records_bytes = array.layers, data_at - records_at
         self.records, self.data = (f"/dev/hactl/{uuid}-{part}" for part in ("records", "data"))
         self.shield = Shield(array)
-        self.copier = Copier(array, self.shield)
+        self.copier, self._merger = Copier(array, self.shield), Merger(array)
         self.reader = LegReader(array, scratch=range(self._records_bytes - _SCRATCH_BYTES, self._records_bytes))
         self._owners = LayeredOwners(self.data)
         self.bad_blocks = BadBlocks(array=array, owners=self._owners, records_bytes=self._records_bytes)
@@ -127,8 +129,7 @@ class MirrorDevice:
             split = self._records_bytes >> 9
             os.symlink(_dm.create(f"{self._name}-records", (split, f"linear {array.device} 0")), self.records)
             data = _dm.create(f"{self._name}-data", (data_bytes >> 9, f"linear {array.device} {split}"))
-            # Each leg gets a page separately, so the legs would differ if the file system changed it during the write.
-            Path("/sys/block", os.path.basename(data), "queue/stable_writes").write_text("1")
+            demand_stable_writes(data)
             os.symlink(data, self.data)
 
     def limit_dirty_pages(self) -> None:
@@ -259,6 +260,11 @@ class MirrorDevice:
 
     # -- changes --------------------------------------------------------------------------------------------------
 
+    def merge_writes(self) -> None:
+        """Is called regularly. It waits until the mount and the returning clients have had the disks."""
+        if time.monotonic() >= self.copier.held_until_s:
+            self._merger.insert()
+
     def pass_flushes(self, wwid: str, disk: str) -> None:
         """Reloads a leg whose disk has gained a write cache: device-mapper looks at that only when it loads a table."""
         guard = self._layers.guard(wwid)
@@ -293,11 +299,13 @@ class MirrorDevice:
         """Returns whether md is not copying, and the legs that are in sync need no resynchronization."""
         return self._array.idle() and not self._array.resyncing()
 
-    def grow(self, disks: Mapping[str, str], data_bytes: int) -> None:
+    def grow(self, disks: Mapping[str, str], data_bytes: int, *, skips_unused: bool = False) -> None:
         """Extends an idle mirror on all its attached legs, while I/O waits. md then copies the new part. A label with
         this size must be committed BEFORE. After a failure, no leg may be attached until a repetition has succeeded."""
-        old_bytes = self.data_bytes()
-        _growth.grow(self._array, disks, records_bytes=self._records_bytes, old_bytes=old_bytes, new_bytes=data_bytes)
+        start, bitmap = self._records_bytes, Bitmap(self._records_bytes + data_bytes, self._array.room)
+        added = self._owners.added_blocks(start, data_bytes) if skips_unused else UsedBlocks()
+        chunks = added.chunks(bitmap) if added.flags else bitmap.beyond(start + self.data_bytes())
+        _growth.grow(self._array, disks, records_bytes=start, bitmap=bitmap, chunks=chunks)
 
     def continue_io(self) -> None:
         self._array.continue_io()

@@ -10,15 +10,14 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from fs.mount.mirror._array import MdArray
+from fs.mount.mirror._array import MdArray, demand_stable_writes
 from fs.mount.mirror._bitmaps import BITMAP_AT
 from fs.mount.mirror.model import Bitmap
 from fs.shared import _dm
 
 
-def grow(array: MdArray, disks: Mapping[str, str], *, records_bytes: int, old_bytes: int, new_bytes: int) -> None:
-    """`old_bytes` and `new_bytes` are the room for the file system, which begins behind the client records."""
-    bitmap = Bitmap(records_bytes + new_bytes, array.room)
+def grow(array: MdArray, disks: Mapping[str, str], *, records_bytes: int, bitmap: Bitmap, chunks: int) -> None:
+    """`bitmap` has the new size, and md copies its `chunks`. The file system begins behind the client records."""
     with array.changing, array.suspended():
         interrupted = array.get("bitmap/location") == "none"
         array.locate_bitmap("none")
@@ -34,5 +33,6 @@ def grow(array: MdArray, disks: Mapping[str, str], *, records_bytes: int, old_by
         array.locate_bitmap(BITMAP_AT >> 9)
         # The old bitmap also knew what a missing leg lacks.
         is_forgotten = interrupted or array.get("degraded") != "0"
-        array.start_resync(bitmap.beyond(0 if is_forgotten else records_bytes + old_bytes))
-        _dm.load(f"{array.name}-data", (new_bytes >> 9, f"linear {array.device} {records_bytes >> 9}"))
+        array.start_resync(bitmap.everything if is_forgotten else chunks)
+        table = (bitmap.size - records_bytes) >> 9, f"linear {array.device} {records_bytes >> 9}"
+        demand_stable_writes(_dm.load(f"{array.name}-data", table))

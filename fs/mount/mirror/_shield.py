@@ -11,7 +11,7 @@ import threading
 from contextlib import suppress
 from dataclasses import dataclass
 
-from fs.mount.mirror._array import MdArray
+from fs.mount.mirror._array import TOP, MdArray
 from fs.mount.mirror._bitmaps import flush
 from fs.mount.mirror._layers import is_intact, remove_mapped
 from fs.shared import _dm
@@ -36,7 +36,7 @@ class Shield:
         if found := _dm.status(self._name):
             if found[2]:
                 flush(found[0])
-            self._route_writes(None)
+            self._route_writes("")
             with self._array.changing:
                 self.remove()
 
@@ -62,14 +62,9 @@ class Shield:
     def remove(self) -> None:
         remove_mapped(self._name)
 
-    def _route_writes(self, shield: str | None) -> None:
-        """Clients wait only for the requests in flight. A freeze would make them wait for the whole page cache."""
-        array, start = self._array, 0
-        for name in (f"{array.name}-records", f"{array.name}-data"):
-            _, sectors, _ = _dm.status(name) or ("", 0, "")
-            table = f"delay {array.device} {start} 0 {shield} {start} 0" if shield else f"linear {array.device} {start}"
-            _dm.load(name, (sectors, table), freeze=False)
-            start += sectors
+    def _route_writes(self, shield: str) -> None:
+        for part in TOP:
+            self._array.route(part, writes=shield, flushes=shield)
 
     @property
     def _name(self) -> str:

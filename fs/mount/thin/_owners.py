@@ -6,12 +6,13 @@ import errno
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection
+from contextlib import suppress
 
 from fs.mount.mirror._bitmaps import flush
 from fs.mount.mirror._block_owners import BlockOwners
 from fs.mount.mirror.used import UsedBlocks
-from fs.mount.thin._pool import ACTIVE, ThinPool
-from fs.mount.thin.layout import index_in
+from fs.mount.thin._pool import ACTIVE, ThinPool, size_bytes
+from fs.mount.thin.layout import PoolLayout, index_in
 
 _MAPPING = re.compile(rb'origin_\w+="(\d+)" data_\w+="(\d+)"(?: length="(\d+)")?')
 
@@ -40,8 +41,23 @@ class LayeredOwners(BlockOwners):
             raise OSError(errno.ECANCELED, "the snapshot pool has been stopped")
         flush(pool.devices.path("volume"))
         mapped = pool.metadata.mapped()
-        layout = pool.catalog.layout  # The pool may have grown meanwhile.
+        layout = _filling(pool.catalog.layout, size_bytes(self.device))  # Both may have grown meanwhile.
         return UsedBlocks(start=start, block_bytes=layout.block_bytes, flags=layout.spread(mapped))
+
+    def added_blocks(self, start: int, new_bytes: int) -> UsedBlocks:
+        """Returns what the pool will use at once if its storage grows to this size."""
+        if (pool := ACTIVE.get(self.device)) is None:
+            return UsedBlocks()
+        old = pool.catalog.layout
+        flags = bytes(old.blocks) + _filling(old, new_bytes).spread(b"")[old.blocks :]
+        return UsedBlocks(start=start, block_bytes=old.block_bytes, flags=flags)
+
+
+def _filling(layout: PoolLayout, storage_bytes: int) -> PoolLayout:
+    """A pool grows only after its storage."""
+    with suppress(ValueError):
+        return layout.grown(storage_bytes)
+    return layout
 
 
 def _data_blocks(pool: ThinPool, offsets: Collection[int]) -> dict[int, int]:

@@ -1,11 +1,13 @@
 """The used blocks of a mirror, against a look at every block."""
 
 import random
+from unittest.mock import Mock
 
 import pytest
 
 from fs.mount.mirror.model import Bitmap
 from fs.mount.mirror.used import UsedBlocks
+from fs.mount.thin import _owners
 from fs.mount.thin.layout import PoolLayout
 
 MIB = 1 << 20
@@ -27,3 +29,12 @@ def test_ranges_sizes_and_chunks_cover_exactly_the_used_blocks_and_what_lies_out
 def test_everything_but_the_unmapped_data_of_a_grown_pool_is_used():
     layout = PoolLayout(block_bytes=MIB, catalog=1, metadata=((2, 1), (6, 1)), data=((3, 3), (7, 3)), volume_blocks=5)
     assert list(layout.spread(bytes([0, 1, 0, 1]))) == [1, 1, 1, 0, 1, 0, 1, 1, 0, 0]
+
+
+def test_a_growth_covers_the_metadata_that_the_pool_will_add_even_if_it_skipped_the_last_one(monkeypatch):
+    old = PoolLayout.new(1024 * MIB)
+    monkeypatch.setitem(_owners.ACTIVE, "disk", Mock(catalog=Mock(layout=old)))
+    for size in (2048 * MIB, 20480 * MIB):
+        first, count = (blocks * old.block_bytes for blocks in old.grown(size).metadata[-1])
+        added = _owners.LayeredOwners("disk").added_blocks(MIB, size)
+        assert list(added.extents(MIB, MIB + size)) == [(MIB + first, MIB + first + count)]

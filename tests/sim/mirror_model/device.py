@@ -77,7 +77,7 @@ class Kernel:
     def idle(self):
         return self.array.idle() and not self.array.resyncing()
 
-    def grow(self, disks, data_bytes):
+    def grow(self, disks, data_bytes, skips_unused):
         """The model has no new chunks. It shows what the replacement of the bitmap does to the old ones."""
         array, md, bitmap = self.array, self.md, bitmap_for(data_bytes)
         with array.changing:
@@ -141,4 +141,4 @@ class Kernel:
     def nothing(self, *_):
         """The model has no metadata state, no write caches and no other programs."""
 
-    resume = pass_flushes = cancel_scrub = nothing
+    resume = pass_flushes = merge_writes = cancel_scrub = nothing

@@ -81,10 +81,13 @@ class LegReturns:
             self._advance(self._copy, sources, label)
         else:
             device.copier.rest()
+            device.merge_writes()
         if device.data_bytes() >= label.data_bytes:
             self._bring_back(label, legs)
         elif not copying and device.idle() and device.copier.may_start():
-            device.grow(disks, label.data_bytes)
+            if skips_unused := bool(label.thin and device.skips_unused()):
+                self.update(lambda label: members.noted(label, unequal_from=1))
+            device.grow(disks, label.data_bytes, skips_unused=skips_unused)
         return self._copy.progress(now_s) if self._copy else None
 
     def _clear_away(self, label: Label, legs: Mapping[str, LegCondition], copying: set[str]) -> None:
