@@ -11,6 +11,7 @@ import subprocess
 import textwrap
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from fs.errors import NotPossible
 from fs.health._network import link_faults
 from fs.model import VolumeSpec
 from fs.shared import _libc
+from hwlab.cluster.setup import wait_until
 
 _CLONE_NEWNS, _PRIVATE = 0x20000, (1 << 18) | (1 << 14)
 HOST = """
@@ -74,6 +76,9 @@ class Volume:
             # As in fs.address._floating_ip. Otherwise an IPv6 address is tentative until a kernel worker has run.
             flag = "nodad" if self.spec.interface.version == 6 else ""
             ip(f"address add {link.interfaces[0]} dev {link.name} {flag}")
+            # Even then it is that worker which adds the local route, and packets are dropped until it has.
+            local = f"route show table local {link.interfaces[0].ip} type local"
+            wait_until(partial(ip, f"-{self.spec.interface.version} {local}"), "the local route", every_s=0.01)
         self.follower.open(clients)
         return self
 
