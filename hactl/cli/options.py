@@ -55,6 +55,10 @@ def whole_seconds(low: int = 0, high: int | None = None) -> Quantity:
     return Quantity("duration", duration_s, low, high)
 
 
+NFS_TIME = whole_seconds(10, 3600)
+"""nfsd accepts these lease times and grace periods."""
+
+
 def milliseconds(low: int = 0, high: int | None = None) -> Quantity:
     return Quantity("duration", lambda text: duration_s(text) * 1000, low, high)
 

@@ -22,6 +22,7 @@ from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.options import (
     DISK,
+    NFS_TIME,
     SettingOptions,
     clients_option,
     config_option,
@@ -110,8 +111,8 @@ _UNSURVEYED = (
 )
 @serving_options
 @load_options
-@click.option("--lease-s", type=whole_seconds(), default=10, show_default=True, help="NFS lease time in seconds.")
-@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
+@click.option("--lease-s", type=NFS_TIME, default=10, show_default=True, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=NFS_TIME, help="Seconds that a failover waits for clients. Default: --lease-s.")
 @probe_option
 @click.option("--whole-luns", is_flag=True, help="Accept that everything else on the LUNs of DEVICE becomes unusable.")
 @click.option("--force", is_flag=True, help="Overwrite a label disk that is not empty. ALL DATA ON IT IS LOST.")

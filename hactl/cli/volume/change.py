@@ -14,6 +14,7 @@ from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, progress, wait_until
 from hactl.cli.options import (
+    NFS_TIME,
     NODE,
     VOLUME,
     SettingOptions,
@@ -25,7 +26,6 @@ from hactl.cli.options import (
     serving_options,
     timeout_option,
     warn,
-    whole_seconds,
     xfs_risk_option,
 )
 from hactl.cli.volume.create import checked_address, servers_of
@@ -117,11 +117,11 @@ def volume_move(
 @clients_option
 @load_options
 @serving_options
-@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients to reclaim state.")
+@click.option("--grace-s", type=NFS_TIME, help="Seconds that a failover waits for clients to reclaim state.")
 @click.option("--address", help="New floating IP with prefix length. The old one stays until --drop-address.")
 @probe_option
 @click.option("--drop-address", metavar="ADDRESS", help="Remove one of the volume's two floating IPs.")
-@click.option("--lease-s", type=whole_seconds(), help="NFS lease time in seconds.")
+@click.option("--lease-s", type=NFS_TIME, help="NFS lease time in seconds.")
 @xfs_risk_option
 @plan_option
 @force_option

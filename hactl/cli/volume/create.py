@@ -20,6 +20,7 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.disks.overwrite import checked_erasures, require_unneeded
 from hactl.cli.disks.relay import RelayableCommand, run_on
 from hactl.cli.options import (
+    NFS_TIME,
     SettingOptions,
     clients_option,
     config_option,
@@ -30,7 +31,6 @@ from hactl.cli.options import (
     serving_options,
     snapshot_space_option,
     warn,
-    whole_seconds,
 )
 from hactl.cli.volume.export_list import mount_command
 from hactl.cli.volume.handles import first_generation
@@ -83,8 +83,8 @@ SNAPSHOT_COST = (
 @snapshot_space_option
 @load_options
 @serving_options
-@click.option("--lease-s", type=whole_seconds(), default=10, show_default=True, help="NFS lease time in seconds.")
-@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients. Default: --lease-s.")
+@click.option("--lease-s", type=NFS_TIME, default=10, show_default=True, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=NFS_TIME, help="Seconds that a failover waits for clients. Default: --lease-s.")
 @click.option("--format", "formatting", is_flag=True, help="Confirm that the disks are to be formatted.")
 @click.option("--force", is_flag=True, help="Overwrite disks that are not empty. ALL DATA ON THEM IS LOST.")
 @risk_option

@@ -18,6 +18,7 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import (
     DISK,
+    NFS_TIME,
     SettingOptions,
     clients_option,
     config_option,
@@ -27,7 +28,6 @@ from hactl.cli.options import (
     risk_option,
     say,
     serving_options,
-    whole_seconds,
     yes_option,
 )
 from hactl.cli.volume.adopt import wait_until_served
@@ -81,8 +81,8 @@ def _data_luns(context: click.Context, option: click.Parameter, values: Sequence
 @clients_option
 @load_options
 @serving_options
-@click.option("--lease-s", type=whole_seconds(), help="NFS lease time in seconds.")
-@click.option("--grace-s", type=whole_seconds(), help="Seconds that a failover waits for clients.")
+@click.option("--lease-s", type=NFS_TIME, help="NFS lease time in seconds.")
+@click.option("--grace-s", type=NFS_TIME, help="Seconds that a failover waits for clients.")
 @click.option("--stopped", is_flag=True, help="Do not start the volume, for example to check it first.")
 @risk_option
 @click.option("--reuse-name", is_flag=True, help="Reuse the name of a volume that this cluster has served before.")

@@ -153,10 +153,10 @@ def test_a_name_that_was_served_before_is_not_given_again_by_mistake(add: Any, d
         (["v1", "--address", "192.0.2.500/24", "--clients", "192.0.2.0/24"], "192.0.2.500"),
         (["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.1/24"], "host bits"),
         (["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--node", "n9"], "no node 'n9'"),
-        (["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--lease-s", "5"], "lease_s = 5"),
+        (["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--lease-s", "5"], "10<=x<=3600"),
         (
-            ["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--grace-s", "9"],
-            "grace_s = 9 < lease_s = 10",
+            ["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--lease-s", "11", "--grace-s", "10"],
+            "grace_s = 10 < lease_s = 11",
         ),
         (["v1", "--address", "192.0.2.50/24", "--clients", "192.0.2.0/24", "--lease-s", "60"], "--format"),
     ],
