@@ -62,7 +62,8 @@ class Site:
         install_packages(self.servers, ["restic"], work / "restic")
         install_packages([self.client], ["postfix"], work / "postfix")
         self.client.sh(POSTFIX, timeout_s=WAIT_S)
-        self.client.sh("postconf smtpd_helo_restrictions= && postfix reload")  # Release 0.5.0 greets with a short name.
+        # Release 0.5.0 has a short host name in its greeting and in its sender.
+        self.client.sh("postconf smtpd_helo_restrictions= smtpd_sender_restrictions= && postfix reload")
         files = "/root/.ssh/id_ed25519", "/root/.ssh/config"
         access = {path: self.n1.command.run(["cat", path]).stdout for path in files}
         for node in self.servers:
