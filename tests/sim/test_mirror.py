@@ -54,8 +54,8 @@ def lose_marks(work, kernel, *arguments):
         kernel.md._write_bitmap()
 
 
-def forget_missing_leg(kernel, *arguments):
-    lose_marks(GROW, kernel, *arguments)
+def forget_missing_leg(kernel, *arguments, skips_unused):
+    lose_marks(GROW, kernel, *arguments, skips_unused)
     for array in kernel.world.arrays.values():
         array.bitmap = kernel.md.bitmap, 0
 
