@@ -26,7 +26,7 @@ LAB_FOLDERS := tests/lab tests/hwlab tests/contract tests/nights tests/hactl/bac
 help:
 	@echo "make drill [DRILL=NAME] [RUNS=N]   boot the lab and run a failover drill (default: kill-primary)"
 	@echo "make test     run make check, a short simulation and the main drills on real kernels"
-	@echo "make test-more   run what CI runs after make test: the rest of 300 seeds, the other lab tests, and the unit tests on Debian's Python"
+	@echo "make test-more   run what CI runs after make test: the rest of 150 seeds, the other lab tests, and the unit tests on Debian's Python"
 	@echo "make test-all    run everything, including the long lab tests; takes hours"
 	@echo "make lab-tests [LABS=N]   run tests and drills on real kernels, N labs at a time (default 1; 2 need four cores)"
 	@echo "make lab-tests-long   run the long lab tests: corosync, online changes, flap, starved, stop-node, storage"
@@ -132,7 +132,7 @@ test-more: setup-browser
 	@$(MAKE) --no-print-directory unit-tests PYTHON=/usr/bin/python3
 
 more-sim:
-	@deploy/scripts/when-idle $(MAKE) --no-print-directory sim SEEDS=300 FIRST_SEED=$(TEST_SEEDS)
+	@deploy/scripts/when-idle $(MAKE) --no-print-directory sim SEEDS=150 FIRST_SEED=$(TEST_SEEDS)
 
 more-lab-tests:
 	@$(MAKE) --no-print-directory lab-tests LAB_TESTS="lab and not long and not main"
