@@ -69,6 +69,7 @@ def test_a_growth_copies_little_and_a_snapshot_gets_no_journal(lab):
         wait_until(lambda: not re.search("resync", server.sh("cat /proc/mdstat")), "md to be idle", 120)
 
     assert max(map(max, shares(lab, grow, [(node, "ubde") for node in nodes]).values())) < 0.1
+    server.sh("dd if=/dev/urandom of=/srv/v3/export/large bs=1M count=550 conv=fsync", timeout_s=180)
 
     append = "dd if=/dev/urandom of=/srv/v3/export/log bs=4k count=600 oflag=dsync,append conv=notrunc"
     flushes = "awk '{print $16}' /sys/block/ubde/stat"
