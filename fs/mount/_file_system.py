@@ -22,6 +22,7 @@ from fs.mount._quotas import ExportQuotas, count_directory, limit_user, user_quo
 from fs.mount._snapshots import MAKE_WITHIN_S, Snapshots
 from fs.mount._udev import udev_pauses
 from fs.mount.durability import mount_options
+from fs.mount.durability._journal import Journal
 from fs.mount.mirror._bad_blocks import BadBlocks
 from fs.mount.mirror._device import MirrorDevice
 from fs.mount.mirror._new_legs import both_legs
@@ -65,7 +66,7 @@ class FileSystem(MountPoint):
         self.quotas = ExportQuotas(spec.device, self.export)
         self.layer = NoLayer()
         if spec.pool_uuid:
-            self.snapshots = ThinSnapshots(spec, self.stack, run_directory, self.write_back, self._journal)
+            self.snapshots = ThinSnapshots(spec, self.stack, run_directory, self._synced_journal)
             devices = PoolDevices(spec.name, spec.pool_uuid, self.stack.device)
             self.layer = ThinLayer(self, devices, self.snapshots, run_directory)
 
@@ -192,9 +193,14 @@ class FileSystem(MountPoint):
         """Runs while clients are still served, so that the unmount has little left to write."""
         if not self.stack.kind:
             self.drop_names()
-        if self.mounted() is Mounted.OURS:
-            self._sync()
-            self._journal.empty()
+        self._synced_journal().empty()
+
+    def _synced_journal(self) -> Journal:
+        """Without the mount, it returns one that does nothing, because a call would reach another file system."""
+        if self.mounted() is not Mounted.OURS:
+            return Journal(self.spec.name, self.spec.device, self.path)
+        self._sync()
+        return self._journal
 
     def write_back(self) -> None:
         """Keeps the result of `flush` while a move waits. Any thread."""

@@ -76,7 +76,7 @@ def is_worth_filling(journal_bytes: int, written_bytes: int) -> bool:
     """Decides whether a journal gets all its blocks from the snapshot pool at once, given what it wrote between the
     last two snapshots. Otherwise every second commit needs a new block, and therefore a commit of the pool.
 
-    Filling stops all writers, so it is limited to small journals. It costs as much as a sixth of those commits."""
+    Filling stops all writers, so it is limited to small journals."""
     return journal_bytes <= min(_FILLED_BYTES_MAX, 4 * written_bytes)
 
 

@@ -32,11 +32,11 @@ _FORECAST_DAYS_MAX, _CLIENTS_MAX = 999, 16
 
 
 class ThinSnapshots(MountedSnapshots):
-    """`sync` commits the file system, which leaves a freeze little to write."""
+    """`synced` commits the file system, which leaves a freeze little to write, and returns its journal."""
 
-    def __init__(self, spec: VolumeSpec, stack: Stack, run: Path, sync: Callable[[], None], journal: Journal) -> None:
+    def __init__(self, spec: VolumeSpec, stack: Stack, run: Path, synced: Callable[[], Journal]) -> None:
         super().__init__(spec, stack, run)
-        self._sync, self._journal = sync, journal
+        self._synced = synced
         self._most_free = 0
         """The most free blocks that the pool has had since the last trim."""
         self._least_unused = 0
@@ -186,11 +186,10 @@ class ThinSnapshots(MountedSnapshots):
     def _make(self, unix_s: int, *, scheduled: bool) -> str:
         if self._guard.space.state.metadata_percent >= METADATA_REFUSE:
             raise NotPossible(self._spec.name, "the metadata of its snapshots is almost full", "remove some first")
-        self._sync()
-        space = self._guard.space
+        journal, space = self._synced(), self._guard.space
         has_room = space.state.free_blocks > 2 * reserve_blocks(space.layout) and not self._guard.is_tight
         zeroes = self._pool.devices.zeroes_new_blocks()
-        with self._journal.left_out(zeroes=zeroes, has_room=has_room), self._true_modes():
+        with journal.left_out(zeroes=zeroes, has_room=has_room), self._true_modes():
             return self._pool.make(unix_s, scheduled=scheduled)
 
     def hold(self, name: str, tag: str, *, held: bool) -> None:
@@ -223,8 +222,7 @@ class ThinSnapshots(MountedSnapshots):
         """Returns where to continue, or None at the end."""
         if not start:
             self._trim_began_s, self._least_unused = time.monotonic(), self._guard.allowance.unused
-            self._sync()  # The blocks of a deleted file are not free before the journal has been committed.
-            self._journal.empty()
+            self._synced().empty()  # The blocks of a deleted file are not free before the journal has been committed.
         layout, until_s = self._pool.catalog.layout, time.monotonic() + STEP_S
         for offset in range(start, layout.volume_blocks * layout.block_bytes, _TRIM_BYTES):
             if offset > start and time.monotonic() > until_s:

@@ -11,6 +11,8 @@ import pytest
 from fs.kernel._host_settings import HOST
 from fs.kernel.host_settings import XFS_INTERVAL
 from fs.kernel.threads._periodic import JOBS
+from fs.model import Mounted
+from fs.mount._file_system import FileSystem
 from fs.mount.durability import _journal, _kernel_log, journal
 from fs.mount.durability._journal import Ext4Journal, XfsLog
 from fs.mount.durability.journal import AGE_MAX_S, BACKLOG_MAX_BYTES, Backlog, Commits
@@ -142,6 +144,12 @@ def test_a_snapshot_gets_no_journal_and_only_a_small_busy_one_is_filled_afterwar
             calls.append("snapshot")
     discard, zero_out = 1, 2
     assert calls == [discard, "snapshot", *[zero_out] * fills, 0, "snapshot"]
+
+
+@pytest.mark.parametrize("mounted", list(Mounted))
+def test_only_the_mounted_volume_gets_the_calls_of_its_journal(mounted):
+    system = Mock(mounted=lambda: mounted)
+    assert (FileSystem._synced_journal(system) is system._journal) == (mounted is Mounted.OURS) == system._sync.called
 
 
 def test_an_aborted_journal_counts_for_its_own_device_until_the_next_mount(tmp_path, monkeypatch):

@@ -115,7 +115,7 @@ class Volume:
         self._monkeypatch.setitem(_pool.ACTIVE, "disk", self.pool)
         self._monkeypatch.setitem(_guard.GUARDS, "disk", self.guard)
         spec = SimpleNamespace(name="v1")
-        self.snapshots = _snapshots.ThinSnapshots(spec, Mock(device="disk"), Path(), lambda: None, MagicMock())
+        self.snapshots = _snapshots.ThinSnapshots(spec, Mock(device="disk"), Path("/nonexistent"), MagicMock())
         self.snapshots._true_modes = nullcontext
         self.guard.limit_now()
 
