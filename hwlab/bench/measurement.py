@@ -67,11 +67,11 @@ class Measurement:
         self.add(row, PAUSE, *([] if pause_ms is None else [pause_ms]))
 
     @contextmanager
-    def new_lab(self, topology: str) -> Iterator[Lab]:
+    def new_lab(self, topology: str, kernels: Sequence[str] = ()) -> Iterator[Lab]:
         """Opens an empty lab beside the one named by `--lab`, and removes it afterwards. It is not started yet."""
         name = f"{self.lab_name[:10]}-bench"
         remove_lab(name, self.log)
         try:
-            yield open_lab(name, topology)
+            yield open_lab(name, topology, kernels)
         finally:
             remove_lab(name, self.log)

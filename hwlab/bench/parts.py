@@ -9,7 +9,7 @@ from datetime import date
 from pathlib import Path
 
 from hwlab.bench import headline, page, slowdown, snapshots, throughput
-from hwlab.bench.local import drbd, fsync, outages
+from hwlab.bench.local import outages, rates
 from hwlab.bench.measurement import BenchRecord, Measurement
 from hwlab.bench.pauses import cases, many_volumes
 from hwlab.bench.site import cycles, results
@@ -27,14 +27,13 @@ class BenchPart:
 PARTS = {
     "headline": BenchPart(measure=headline.measure, table=headline.table),
     "slowdown": BenchPart(measure=slowdown.measure, table=slowdown.table),
-    "drbd": BenchPart(measure=drbd.measure, table=drbd.writes_table),
+    "drbd": BenchPart(measure=rates.measure, table=rates.table),
     "site": BenchPart(measure=cycles.measure, table=results.table),
     "volumes": BenchPart(measure=many_volumes.measure_failovers, table=many_volumes.failover_table),
     "many-local": BenchPart(measure=many_volumes.measure_idle, table=many_volumes.idle_table),
     "clients": BenchPart(measure=cases.measure_clients, table=cases.clients_table),
     "throughput": BenchPart(measure=throughput.measure, table=throughput.table),
     "local": BenchPart(measure=outages.measure, table=outages.table),
-    "fsync": BenchPart(measure=fsync.measure, table=fsync.table),
     "snapshots": BenchPart(measure=snapshots.measure, table=snapshots.table),
 }
 

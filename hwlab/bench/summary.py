@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from statistics import median
 
-from hwlab.bench import throughput
 from hwlab.bench.figures import ratio
 from hwlab.bench.headline import PEER_FAILOVER, PEER_MOVE, VIRTUAL
-from hwlab.bench.local import drbd
+from hwlab.bench.local import rates
+from hwlab.bench.local.builds import THIS
 from hwlab.bench.local.outages import LOCAL_MOVE, PRIMARY_DIES
 from hwlab.bench.measurement import BenchRecord
 
@@ -24,9 +24,9 @@ def table(pauses: BenchRecord, writes: BenchRecord) -> list[str]:
     for title, (our_row, peer_row) in _PAUSES.items():
         ours, base = pauses.of(our_row), pauses.of(peer_row)
         rows.append((title, _seconds(ours), f"Pacemaker: {_seconds(base)}", ratio(ours, base)))
-    for load, ours in writes.values[f"{drbd.WRITES}: {throughput.HACTL}"].items():
-        base = writes.of(f"{drbd.WRITES}: {throughput.PLAIN}", load)
-        rows.append((load, f"{median(ours):.0f}", f"DRBD: {median(base):.0f}", throughput.paired_ratio(ours, base)))
+    for load in ("append", "append16", "unpack", "stream"):
+        own, plain = rates.pair(writes, rates.SETTINGS[0], rates.WITH, THIS, load)
+        rows.append((rates.LOADS[load], f"{median(own):.0f}", f"DRBD: {median(plain):.0f}", rates.ratios(own, plain)))
     head = ["| Median | hactl | Base | hactl divided by the base |", "|---" * 4 + "|"]
     return [*head, *(f"| {' | '.join(row)} |" for row in rows)]
 

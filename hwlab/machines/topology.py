@@ -76,6 +76,8 @@ class HostSpec:
     disk_bus: Literal["virtio-blk", "virtio-scsi"] = "virtio-blk"
     loses_cache: bool = False
     """Whether its first local disk is /dev/nbd0, which discards its unflushed writes at a power loss."""
+    network_disk: bool = False
+    """Whether its first local disk is /dev/nbd0, so that a delay on the management network applies to it."""
     cpus: int = 1
     routes: Mapping[str, str] = field(default_factory=dict)
     """The gateway for each destination, which is a subnet or `default`."""
@@ -448,8 +450,9 @@ def _check_drivers(topology: Topology, where: str) -> None:
             raise TopologyError(f"{where}: host {host.name}: `system` must be one of {', '.join(SYSTEMS)}")
         if not 1 <= host.cpus <= (CPUS_MAX if host.driver == QEMU else 1):
             raise TopologyError(f"{where}: host {host.name}: `cpus` is for driver {QEMU!r}, from 1 to {CPUS_MAX}")
-        if host.loses_cache and (host.driver != UML or host.system or not host.disks_mb):
-            raise TopologyError(f"{where}: host {host.name}: `loses_cache` needs {UML!r}, `disks_mb` and no `system`")
+        for key in ("loses_cache", "network_disk"):
+            if getattr(host, key) and (host.driver != UML or host.system or not host.disks_mb):
+                raise TopologyError(f"{where}: host {host.name}: `{key}` needs {UML!r}, `disks_mb` and no `system`")
         if host.disk_bus != "virtio-blk" and host.driver != QEMU:
             raise TopologyError(f"{where}: host {host.name}: `disk_bus` is for driver {QEMU!r}")
         if host.kernel:

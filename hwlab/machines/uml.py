@@ -26,7 +26,7 @@ def command(guest: Guest) -> list[str]:
     if guest.spec.role is HostRole.TARGET:
         saved_reservations(guest).mkdir(parents=True, exist_ok=True)
     image = image_below(guest)
-    if guest.spec.loses_cache:
+    if guest.spec.loses_cache or guest.spec.network_disk:
         _ensure_cache(guest)
     if (kernel := _chosen_kernel(guest)) is None:
         return [str((image / "linux").resolve()), *kernel_arguments(guest, image)]
@@ -87,7 +87,7 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         for index, network in enumerate(guest.spec.networks)
     ]
     disks = [f"ubd{number}={file}" for number, file in enumerate(guest.disks, start=1)]
-    if guest.spec.loses_cache:
+    if guest.spec.loses_cache or guest.spec.network_disk:
         disks[0] = f"hwlab.cache={','.join(_cache_portal(guest))}"
     arguments += disks
     if guest.spec.role is HostRole.TARGET:
@@ -102,16 +102,18 @@ def _cache_portal(guest: Guest) -> tuple[str, str]:
 
 
 def _ensure_cache(guest: Guest) -> None:
-    """Starts the volatile write cache of the first disk, unless it has outlasted a clean shutdown.
+    """Starts the server of the first disk with its write cache, unless it has outlasted a clean shutdown.
 
     The guest uses NBD, because the disk driver of User-Mode Linux completes a flush without telling this machine."""
     if not procs.started_by(_cache_pid(guest)):
         address, port = _cache_portal(guest)
         server = ["nbdkit", "--pidfile", str(_cache_pid(guest)), "--ipaddr", address, "--port", port]
         # The filter `fua` ends a flush in this machine's page cache, which outlives every guest.
-        disk = ["--filter=cache", "--filter=fua", "file", str(next(iter(guest.disks))), "fuamode=discard"]
+        disk = ["--filter=fua", "file", str(next(iter(guest.disks))), "fuamode=discard"]
+        if guest.spec.loses_cache:
+            disk = ["--filter=cache", *disk, "cache=writeback", "cache-min-block-size=4096"]
         detached = ["sh", "-c", 'exec "$@" >"$0" 2>&1', str(guest.directory / "cache.log"), "setsid", "--wait"]
-        run([*detached, *netns.entering(guest.lab), *server, *disk, "cache=writeback", "cache-min-block-size=4096"])
+        run([*detached, *netns.entering(guest.lab), *server, *disk])
 
 
 def lose_cache(guest: Guest) -> None:

@@ -26,8 +26,8 @@ FIRST_ADDRESS = 130
 class BenchCluster:
     """The topology's own volume is served at first, and is not mounted."""
 
-    def __init__(self, lab: Lab, measurement: Measurement) -> None:
-        setup.serve(lab, measurement.log)
+    def __init__(self, lab: Lab, measurement: Measurement, release: Release = ensure_package) -> None:
+        setup.serve(lab, measurement.log, release)
         assert lab.topology.volume is not None
         self.lab, self._measurement, self._first = lab, measurement, lab.topology.volume
         self.nodes, [self.client] = lab.with_role(HostRole.NODE), lab.with_role(HostRole.CLIENT)
