@@ -67,7 +67,7 @@ class Rig:
     def assemble(self, legs: str = "ab") -> None:
         self.device.disassemble()
         self.device.assemble({leg: self.disks[leg] for leg in legs}, 2, self.data_bytes)
-        self.device._merger.insert()
+        self.device._merger.insert("v1")
 
     def wait(self, done: Callable[[], bool]) -> None:
         deadline_s = time.monotonic() + 3 * CLEAR_S + 25
@@ -110,7 +110,7 @@ class Rig:
         self.wait(lambda: self.step(copy, source, 16 * MIB) or (copy.is_verified and self.device.idle()))
         self.device.copier.confirm(leg)
         self.device.copier.rest()
-        self.device._merger.insert()
+        self.device._merger.insert("v1")
         self.unverified = ()
         assert self.device.legs(leg) == {leg: LegCondition.SYNCED}
 

@@ -260,10 +260,10 @@ class MirrorDevice:
 
     # -- changes --------------------------------------------------------------------------------------------------
 
-    def merge_writes(self) -> None:
+    def merge_writes(self, volume: str) -> None:
         """Is called regularly. It waits until the mount and the returning clients have had the disks."""
         if time.monotonic() >= self.copier.held_until_s:
-            self._merger.insert()
+            self._merger.insert(volume)
 
     def pass_flushes(self, wwid: str, disk: str) -> None:
         """Reloads a leg whose disk has gained a write cache: device-mapper looks at that only when it loads a table."""

@@ -32,14 +32,14 @@ class Merger:
     _array: MdArray
     _retry_s: float = 0.0
 
-    def insert(self) -> None:
+    def insert(self, volume: str) -> None:
         """Clients wait for the requests in flight. The mirror works without it, so a failure is only logged."""
         array = self._array
         _, _, table = _dm.status(f"{array.name}-data") or ("", 0, "")
         if not table.startswith("linear") or time.monotonic() < self._retry_s:
             return
         try:
-            load_modules("", ["loop"])
+            load_modules(volume, ["loop"])
             block_bytes = int(read_text(f"/sys/block/{kernel_name(array.device)}/queue/logical_block_size"))
             with (
                 array.changing,
@@ -49,4 +49,5 @@ class Merger:
                 array.route("data", writes=loop, flushes=array.device)
         except (OSError, FsError) as error:
             self._retry_s = time.monotonic() + _RETRY_S
-            _log.warning("mirror %s: its writes are not merged, which makes them slower: %s", array.name, error)
+            step = "check that `losetup --find` works here; hactld tries again in an hour"
+            _log.warning("volume=%s mirror: writes are slower without a loop device: %s; %s", volume, error, step)

@@ -81,7 +81,7 @@ class LegReturns:
             self._advance(self._copy, sources, label)
         else:
             device.copier.rest()
-            device.merge_writes()
+            device.merge_writes(label.volume)
         if device.data_bytes() >= label.data_bytes:
             self._bring_back(label, legs)
         elif not copying and device.idle() and device.copier.may_start():
