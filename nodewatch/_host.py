@@ -10,6 +10,7 @@ import struct
 import sys
 import time
 from contextlib import suppress
+from functools import cache
 
 from fs.shared import _libc
 
@@ -113,9 +114,14 @@ def lock_code() -> None:
         _log.info("cannot lock the code in memory: %s", error.strerror)
 
 
+@cache
+def _notify_socket() -> str:
+    """Programs that inherit the variable would report to systemd too, which logs a warning for each."""
+    return os.environ.pop("NOTIFY_SOCKET", "")
+
+
 def notify_systemd(state: str) -> None:
-    path = os.environ.get("NOTIFY_SOCKET")
-    if not path:
+    if not (path := _notify_socket()):
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         try:

@@ -175,6 +175,15 @@ def test_a_daemon_that_has_loaded_shortens_the_watchdog_that_covered_its_start(t
     assert "\nWatchdogSec=300\n" in unit
 
 
+def test_programs_that_a_daemon_starts_do_not_report_to_systemd(tmp_path):
+    program = "import os; from nodewatch._host import notify_systemd as n; n('A=1'); os.system('env'); n('B=1')"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(path := str(tmp_path / "notify"))
+        inherited = subprocess.check_output([sys.executable, "-c", program], env={**os.environ, "NOTIFY_SOCKET": path})
+        assert [systemd.recv(100, socket.MSG_DONTWAIT) for _ in range(2)] == [b"A=1", b"B=1"]
+    assert b"PATH=" in inherited and b"NOTIFY_SOCKET" not in inherited
+
+
 def test_the_daemon_loads_only_the_parts_of_pyroute2_that_it_uses_until_another_is_needed() -> None:
     program = """
 import contextlib, runpy, sys
