@@ -24,7 +24,7 @@ def table(pauses: BenchRecord, writes: BenchRecord) -> list[str]:
     for title, (our_row, peer_row) in _PAUSES.items():
         ours, base = pauses.of(our_row), pauses.of(peer_row)
         rows.append((title, _seconds(ours), f"Pacemaker: {_seconds(base)}", ratio(ours, base)))
-    for load in ("append", "append16", "unpack", "stream"):
+    for load in ("append", "append16", "overwrite", "unpack", "stream"):
         own, plain = rates.pair(writes, rates.SETTINGS[0], rates.WITH, THIS, load)
         rows.append((rates.LOADS[load], f"{median(own):.0f}", f"DRBD: {median(plain):.0f}", rates.ratios(own, plain)))
     head = ["| Median | hactl | Base | hactl divided by the base |", "|---" * 4 + "|"]

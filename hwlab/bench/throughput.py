@@ -49,7 +49,7 @@ VOLUMES = {
 # Runs on the client. The read finds the file in the server's cache, so that a slow disk cannot hide the network path.
 # The large file gets the same blocks each time, because the first write to a block of the lab's sparse LUN is slower.
 CLIENT = """
-import json, os, random, sys, tempfile, time
+import json, os, sys, tempfile, time
 mount, *loads = sys.argv[1:]
 os.chdir(tempfile.mkdtemp(dir=mount))
 large = os.path.join(mount, "large")
@@ -75,10 +75,6 @@ def append():
     count = repeat(lambda _: os.write(fd, chunk[:4096]))
     os.close(fd)
     return count
-def overwrite():
-    fd = os.open(os.path.join(mount, "old"), os.O_WRONLY | os.O_DSYNC)
-    pages = os.fstat(fd).st_size >> 12
-    return repeat(lambda _: os.pwrite(fd, chunk[:4096], random.randrange(pages) << 12))
 def create_one(number):
     fd = os.open(str(number), os.O_CREAT | os.O_WRONLY)
     os.write(fd, chunk[:4096])

@@ -225,11 +225,14 @@ def pair(record: BenchRecord, setting: Setting, kind: str, build: MirrorBuild, l
 def table(record: BenchRecord) -> list[str]:
     lines, (this, previous) = list[str](), builds_in(record)
     for setting in (each for each in SETTINGS if each.row(WITH, this, PLAIN) in record.values):
-        heads = (f"{head}, {kind}" for kind in reversed(KINDS) for head in ("Ratio", previous.title))
-        lines += [f"| {setting.title} | {' | '.join(heads)} |", "|---" * 5 + "|"]
+        heads = (f"{kind.capitalize()} | Ratio to DRBD | Ratio of {record.previous}" for kind in reversed(KINDS))
+        lines += [f"| {setting.title} | {' | '.join(heads)} |", "|---" * 7 + "|"]
         for load, title in LOADS.items():
-            pairs = (pair(record, setting, kind, build, load) for kind in reversed(KINDS) for build in (this, previous))
-            lines.append(f"| {title} | {' | '.join(ratios(*each) for each in pairs)} |")
+            cells = [title]
+            for kind in reversed(KINDS):
+                ours, released = (pair(record, setting, kind, build, load) for build in (this, previous))
+                cells += [f"{median(ours[0]):.0f}", ratios(*ours), ratios(*released)]
+            lines.append(f"| {' | '.join(cells)} |")
         lines.append("")
         if setting.title in record.values:
             kept = ratios(*(list(record.of(setting.title, each)) for each in (COMPARING, UNDISTURBED)))
