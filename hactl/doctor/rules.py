@@ -17,8 +17,7 @@ from hactl.config.local_disks import is_local
 from hactl.config.timing_profiles import GUEST_COMMAND, GUEST_RISK
 from hactl.doctor import packages
 from hactl.protocol.status import CLONES_REMEDY, VolumeStatus, clones_problem
-from hactl.volume.storage.io_timeouts import MARGIN_S
-from nodewatch.config.cluster import STORAGE_PAUSE_S
+from nodewatch.config.cluster import STORAGE_MARGIN_S, STORAGE_PAUSE_S
 
 STATE_MB_LOW = 64
 PARSER_ID = 65533
@@ -344,8 +343,8 @@ def _unprotected_snapshots(volumes: Iterable[VolumeStatus]) -> Iterator[HostFind
 def _short_timeouts(volumes: Iterable[VolumeStatus]) -> Iterator[HostFinding]:
     for volume in volumes:
         pause_s, exempt = volume.storage_pause_s, volume.mirror or is_accepted(StoragePromise.PERSISTENCE, volume.risk)
-        if pause_s is not None and pause_s < STORAGE_PAUSE_S - MARGIN_S and not exempt:
-            says = f"a storage pause of over {pause_s or MARGIN_S} s disconnects the clients of {volume.name}"
+        if pause_s is not None and pause_s < STORAGE_PAUSE_S - STORAGE_MARGIN_S and not exempt:
+            says = f"a storage pause of over {pause_s or STORAGE_MARGIN_S} s disconnects the clients of {volume.name}"
             yield _finding(Weight.NOTE, "storage-pause", [volume.server or ""], says)
 
 

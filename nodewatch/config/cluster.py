@@ -17,6 +17,8 @@ from nodewatch.config.timing import BridgeTiming, Timing
 BUILTIN, COROSYNC = ENGINES = ("builtin", "corosync")
 IPVLAN, MACVLAN = LINK_KINDS = ("ipvlan", "macvlan")
 STORAGE_PAUSE_S = 60
+STORAGE_MARGIN_S = 3
+"""The storage may have gone a second before the first unanswered check, and closing the floating IP takes time."""
 VOTERS = 7
 """They survive the loss of three. More would add heartbeats, and little else."""
 

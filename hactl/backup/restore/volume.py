@@ -29,9 +29,9 @@ from hactl.backup.settings import BackupSettings
 from hactl.cli.client import progress
 from hactl.cli.options import warn
 from hactl.cli.volume.change import READ_BACK_S, set_volume, volume_move, wait_for_volume
+from hactl.cli.volume.offline import find_stopped
 from hactl.cli.volume.show import look
 from hactl.cli.volume.start_stop import volume_start, volume_stop
-from hactl.cli.volume.stopped import find_stopped
 from hactl.config.settings import load
 from hactl.errors import RequestRefused
 from hactl.local_disks.commands.privacy import require_private_settings

@@ -10,6 +10,7 @@ import click
 
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import say
+from hactl.cli.volume.plan import Plan, backups, planned_move, stall_of_move
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.local_disks.commands import local
 from hactl.local_disks.commands.local import NodeDisk
@@ -121,3 +122,13 @@ def follow(volume: VolumeStatus, edit: LunEdit = NO_EDIT) -> tuple[str, ...]:
     if not (ended.after and edit.holds_for(ended.after)):
         fail(ended.failure or f"the change was cancelled; see `hactl volume show {volume.name}`", Exit.REFUSED)
     return ended.after
+
+
+def agree_with_move(change: WantedChange, steps: Sequence[str], planning: bool, erasures: Sequence[str]) -> None:
+    """Plans a change of LUNs that needs a move. The host of a new local leg becomes ready during the change."""
+    volume, hosts = change.volume, [disk.node for disk in change.joins if isinstance(disk, NodeDisk)]
+    if (target := volume.next or next(iter(hosts), None)) is None:
+        why = f"no other node is ready to take {volume.name}, and this change requires a move"
+        fail(f"{why}; nothing was changed", Exit.REFUSED)
+    steps, able = (*erasures, *steps, *planned_move(volume, target)), backups(change.state, volume, target)
+    Plan(volume=volume, steps=steps, stall=lambda: stall_of_move(volume.name), backups=able).agree(planning=planning)

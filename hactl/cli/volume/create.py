@@ -10,10 +10,9 @@ from typing import Unpack
 
 import click
 
-from fencing.errors import some
-from fencing.label import ADAPTIVE, MIRROR, VolumeSettings
+from fencing.label import MIRROR, VolumeSettings
 from fs.mount.superblock import FILE_SYSTEMS
-from fs.mount.thin import protection, schedule
+from fs.mount.thin import schedule
 from fs.stack import KINDS
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
@@ -32,6 +31,7 @@ from hactl.cli.options import (
     snapshot_space_option,
     warn,
 )
+from hactl.cli.volume.address import checked_address
 from hactl.cli.volume.export_list import mount_command
 from hactl.cli.volume.handles import first_generation
 from hactl.config.settings import load
@@ -42,17 +42,13 @@ from hactl.local_disks.requests import ClaimDisk
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
-from hactl.protocol.nodes import GetOtherReleases
 from hactl.protocol.status import ClusterStatus, GetStatus, Wanted
-from hactl.protocol.volumes import ProbeAddress, RescanDisks
+from hactl.protocol.volumes import RescanDisks
+from hactl.snapshots.commands.layer import SNAPSHOT_COST, first_protect_days
 from hactl.storage_checks.fitness import accepted_risk
 from hactl.volume import settings
 from hactl.volume.offline.create import create_volume, least_bytes, require_security, require_stack
 from hactl.volume.offline.disks import label_on, visible_disks
-
-SNAPSHOT_COST = (
-    "They take 2 % of the space, and make synchronous writes slower, especially the first overwrite of a block."
-)
 
 
 @click.command("add", cls=RelayableCommand)
@@ -231,32 +227,6 @@ def checked_in_cluster(
     warn(*settings.dormancy_notes(new.clients, new.exports, new.keep_dormancy))
     address = checked_address(new.volume, new.address, servers or new.nodes, state, probe=probe, named=new.interfaces)
     return replace(new, address=address)
-
-
-def checked_address(
-    name: str, address: str, nodes: Collection[str], state: ClusterStatus, *, probe: bool, named: Collection[str] = ()
-) -> str:
-    """The floating IP as the label is to store it. Fails if it is in use, or if none of `nodes` could serve it."""
-    networks = call(ProbeAddress(address=address))
-    volumes = {each.name: each.address for each in state.volumes if each.name != name}
-    placed, warnings = settings.place_address(address, volumes, networks, servers_of(nodes, state), named)
-    warn(*warnings, *(settings.refuse_answered(placed, networks) if probe else []))
-    if placed != address:
-        say(f"using {placed}, with the prefix of the nodes' network")
-    return placed
-
-
-def servers_of(nodes: Collection[str], state: ClusterStatus) -> Collection[str]:
-    return nodes or [node.name for node in state.nodes if not node.votes_only]
-
-
-def first_protect_days() -> int:
-    """A volume that gets snapshots during a rolling upgrade must stay usable by the nodes of the older release."""
-    if behind := [*call(GetOtherReleases())]:
-        fixed = f"{some(behind)}: not upgraded, so the snapshots are protected for {protection.DEFAULT_DAYS} days"
-        warn(f"{fixed}; later run `hactl volume snapshot protect VOLUME --adaptive`")
-        return protection.DEFAULT_DAYS
-    return ADAPTIVE
 
 
 def refuse_known(name: str, reuse: bool) -> None:

@@ -17,9 +17,9 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import VOLUME, config_option, xfs_risk_option
 from hactl.cli.volume.change import NO_STALL, READ_BACK_S, able_server, change_stopped, is_stopped, set_volume
+from hactl.cli.volume.offline import NOT_SERVED
 from hactl.cli.volume.plan import Plan, backups, force_option, plan_option
 from hactl.cli.volume.show import look
-from hactl.cli.volume.stopped import NOT_SERVED
 from hactl.errors import RefusalCode, RequestRefused
 from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeSettings

@@ -15,10 +15,10 @@ from fencing.errors import some
 from fencing.label import MemberState
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks.orders import WantedChange, checked_luns, follow, order_the_rest
+from hactl.cli.disks.orders import WantedChange, agree_with_move, checked_luns, follow, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, snapshot_space_option, warn, yes_option
 from hactl.cli.volume.change import NO_STALL, able_server, set_volume
-from hactl.cli.volume.plan import Plan, agree_with_move, backups, force_option, plan_option, stall_of_move
+from hactl.cli.volume.plan import Plan, backups, force_option, plan_option, stall_of_move
 from hactl.cli.volume.recover import cancel_unserved, replace_lost
 from hactl.cli.volume.show import look
 from hactl.config.settings import load

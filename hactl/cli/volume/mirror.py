@@ -11,10 +11,10 @@ import click
 from hactl.cli import render
 from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
-from hactl.cli.disks.orders import WantedChange, checked_luns
+from hactl.cli.disks.orders import WantedChange, agree_with_move, checked_luns
 from hactl.cli.options import VOLUME, config_option, megabytes, whole_seconds
 from hactl.cli.volume.change import NO_STALL, able_server, set_volume
-from hactl.cli.volume.plan import Plan, agree_with_move, plan_option
+from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.show import look
 from hactl.local_disks.commands.local import ANY_DISK, NodeDisk, disk_of, require_usable_nodes
 from hactl.protocol.changes import Compared, CompareLegs, TuneMirror

@@ -3,7 +3,7 @@ makes one first, and goes on only if another node can still take the volume over
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -12,10 +12,7 @@ import click
 from hactl.cli.changes import plan_option as plan_option
 from hactl.cli.changes import warn_in_plan
 from hactl.cli.client import Exit, fail
-from hactl.cli.disks.orders import WantedChange
-from hactl.cli.hosts.blockers import deleted_files_warning, move_warning
 from hactl.errors import HaError
-from hactl.local_disks.commands.local import NodeDisk
 from hactl.protocol.client import call
 from hactl.protocol.history import GetHistory
 from hactl.protocol.status import ClusterStatus, MemberStatus, VolumeStatus
@@ -37,6 +34,8 @@ class Plan:
     def agree(self, *, planning: bool, force: bool = False) -> None:
         """Ends the command if it only plans, or if no backup would be left where there is one, unless `force`."""
         if planning:
+            from hactl.cli.hosts.blockers import move_warning  # Only a plan needs the code of `hactl doctor`.
+
             stall = self.stall if isinstance(self.stall, str) else self.stall()
             for line in (*self.steps, stall, self._redundancy()):
                 click.echo(f"  {line}")
@@ -59,6 +58,8 @@ class Plan:
 
 
 def warn_of_deleted_files(volume: VolumeStatus) -> None:
+    from hactl.cli.hosts.blockers import deleted_files_warning
+
     if volume.server and (warning := deleted_files_warning(volume.name, volume.server)):
         warn_in_plan(warning)
 
@@ -76,16 +77,6 @@ def backups(state: ClusterStatus, volume: VolumeStatus, server: str, *, nodes: C
         return (leaves or node.name in volume.ready) and listed
 
     return tuple(node.name for node in state.nodes if node.name != server and able(node))
-
-
-def agree_with_move(change: WantedChange, steps: Sequence[str], planning: bool, erasures: Sequence[str]) -> None:
-    """Plans a change of LUNs that needs a move. The host of a new local leg becomes ready during the change."""
-    volume, hosts = change.volume, [disk.node for disk in change.joins if isinstance(disk, NodeDisk)]
-    if (target := volume.next or next(iter(hosts), None)) is None:
-        why = f"no other node is ready to take {volume.name}, and this change requires a move"
-        fail(f"{why}; nothing was changed", Exit.REFUSED)
-    steps, able = (*erasures, *steps, *planned_move(volume, target)), backups(change.state, volume, target)
-    Plan(volume=volume, steps=steps, stall=lambda: stall_of_move(volume.name), backups=able).agree(planning=planning)
 
 
 def planned_move(volume: VolumeStatus, target: str) -> tuple[str, str]:

@@ -17,10 +17,10 @@ from hactl.cli.disks.orders import follow, order_the_rest
 from hactl.cli.options import DISK, VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.change import wait_for_volume
 from hactl.cli.volume.handles import announced_generation
+from hactl.cli.volume.offline import find_stopped
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.show import look
 from hactl.cli.volume.start_stop import order_stop
-from hactl.cli.volume.stopped import find_stopped
 from hactl.config.settings import load
 from hactl.local_disks.commands.local import disk_of
 from hactl.protocol.client import call

@@ -12,16 +12,15 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail, wait_until
 from hactl.cli.options import VOLUME, config_option, timeout_option
 from hactl.cli.volume.change import READ_BACK_S, able_server, set_volume, wait_for_volume, whereabouts
+from hactl.cli.volume.offline import find_stopped, stop_state
 from hactl.cli.volume.plan import Plan, plan_option, planned_move, warn_of_deleted_files
 from hactl.cli.volume.show import look
-from hactl.cli.volume.stopped import find_stopped, stop_state
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
 from hactl.protocol.placement import StartVolume, StopVolume
 from hactl.protocol.status import GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import RescanDisks, StopState, WriteStop
-from hactl.volume.offline.disks import refuse_unfinished_adoption
 
 HUNG_S = 10.0
 """How long `stop --force` lets a node try to release a volume."""
@@ -143,7 +142,10 @@ def volume_start(name: str, timeout_s: float) -> None:
     Example: hactl volume start v1
     """
     before = look(name)[1]
-    refuse_unfinished_adoption(before)
+    if before.owner is None:
+        from hactl.volume.offline.disks import refuse_unfinished_adoption  # No other start reads disks.
+
+        refuse_unfinished_adoption(before)
     call(StartVolume(volume=name))  # It also withdraws a stop that only the leader knows of.
     after = wait_for_volume(name, lambda one: one.is_served, timeout_s)
     if before.is_served and before.epoch == after.epoch:

@@ -16,31 +16,20 @@ from hactl.cli.client import Exit, fail, named, wait_until
 from hactl.cli.disks.relay import RelayableCommand, may_relay, run_on
 from hactl.cli.options import VOLUME, config_option, confirm, say, yes_option
 from hactl.cli.volume.handles import announced_generation
+from hactl.cli.volume.offline import NOT_SERVED, find_stopped, stop_state
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.config.local_disks import is_local
-from hactl.config.settings import load
 from hactl.local_disks.commands.local import APPEAR_S
 from hactl.protocol.client import call
 from hactl.protocol.status import ClusterStatus, GetStatus, MissingVolume
-from hactl.protocol.volumes import GetStopState, RescanDisks, StopState
+from hactl.protocol.volumes import RescanDisks
 from hactl.volume.offline.disks import NoDisksSeen
-from hactl.volume.offline.stopped import StoppedVolume
 from hactl.volume.problems.service import VOLUME_UNKNOWN
 
-NOT_SERVED = "it is stopped, so no client waits"
 FORGET_S = 15.0
 DISCARD_WARNING = """\
 If the log cannot be replayed, it is discarded. THE MOST RECENT CHANGES ARE THEN LOST, including writes that clients
 have synced, and older files may be damaged. Take a snapshot of the LUNs on the storage first."""
-
-
-def stop_state(name: str) -> StopState:
-    return call(GetStopState(volume=name))
-
-
-def find_stopped(name: str, config: Path, *, force: bool = False) -> StoppedVolume:
-    """Fails if the volume is not stopped, or if this node sees none of its disks."""
-    return StoppedVolume.find(name, load(config), partial(stop_state, name), say, force=force)
 
 
 @click.command("check")

@@ -35,8 +35,8 @@ def ask(
 def listing(volume: str, config: Path, *, measure: bool = False) -> tuple[SnapshotRow, ...]:
     if (before := look(volume)[1]).is_served:
         return ask(volume, "measure" if measure else "list").snapshots
-    from hactl.cli.volume.change import is_stopped  # Only a stopped volume needs the code that reads disks.
-    from hactl.cli.volume.stopped import find_stopped
+    from hactl.cli.volume.change import is_stopped  # Only a stopped volume needs these.
+    from hactl.cli.volume.offline import find_stopped
 
     is_stopped(before)
     found = find_stopped(volume, config).list_snapshots()

@@ -16,9 +16,9 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option, yes_option
 from hactl.cli.volume.change import is_stopped
+from hactl.cli.volume.offline import find_stopped
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.show import look
-from hactl.cli.volume.stopped import find_stopped
 from hactl.errors import HaError
 from hactl.snapshots.commands import layer
 from hactl.snapshots.commands.calls import agree_to, ask, asks, removal

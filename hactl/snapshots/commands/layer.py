@@ -12,9 +12,9 @@ from pathlib import Path
 import click
 
 from fencing.errors import some
-from fencing.label import UNPROTECTED, Label
+from fencing.label import ADAPTIVE, UNPROTECTED, Label
 from fs.mount.snapshots import name_at
-from fs.mount.thin import schedule
+from fs.mount.thin import protection, schedule
 from fs.mount.thin.catalog import RESTORE
 from fs.mount.thin.protection import may_expire
 from fs.mount.thin.schedule import SnapshotSchedule
@@ -22,18 +22,22 @@ from hactl.cli.changes import changing, unchanged
 from hactl.cli.client import Exit, fail
 from hactl.cli.options import VOLUME, config_option, confirm, warn, yes_option
 from hactl.cli.volume.change import NO_STALL, change_without_move, is_stopped
-from hactl.cli.volume.create import SNAPSHOT_COST, first_protect_days
 from hactl.cli.volume.handles import announced_generation
+from hactl.cli.volume.offline import NOT_SERVED, find_stopped
 from hactl.cli.volume.plan import Plan, plan_option
 from hactl.cli.volume.show import look
-from hactl.cli.volume.stopped import NOT_SERVED, find_stopped
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings
 from hactl.protocol.client import call
+from hactl.protocol.nodes import GetOtherReleases
 from hactl.protocol.volumes import RescanDisks
 from hactl.snapshots.commands.calls import agree_to, listing, removal
 from hactl.volume.handles import with_orders
 from hactl.volume.settings import checked_schedule
+
+SNAPSHOT_COST = (
+    "They take 2 % of the space, and make synchronous writes slower, especially the first overwrite of a block."
+)
 
 
 @click.command("enable", epilog=f"Snapshots have a cost. {SNAPSHOT_COST}")
@@ -173,3 +177,12 @@ def snapshot_cancel(volume: str, config: Path) -> None:
     find_stopped(volume, config).relabel(cancelled)
     call(RescanDisks(volume=volume, after="volume snapshot cancel"))
     click.echo(f"volume {volume} starts as it is")
+
+
+def first_protect_days() -> int:
+    """A volume that gets snapshots during a rolling upgrade must stay usable by the nodes of the older release."""
+    if behind := [*call(GetOtherReleases())]:
+        fixed = f"{some(behind)}: not upgraded, so the snapshots are protected for {protection.DEFAULT_DAYS} days"
+        warn(f"{fixed}; later run `hactl volume snapshot protect VOLUME --adaptive`")
+        return protection.DEFAULT_DAYS
+    return ADAPTIVE

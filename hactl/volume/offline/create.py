@@ -11,7 +11,6 @@ from fencing.acquisition.witness import WITNESS_FS
 from fencing.devices import _discover
 from fencing.devices._disk import LABEL_AREA_END, RECORDS_OFFSET
 from fencing.label import Label, VolumeSettings
-from fs._units import Units
 from fs.errors import FsError
 from fs.mount._file_system import Assembly, both_legs, new_layer, prepare_host
 from fs.mount.thin.layout import head_bytes
@@ -47,13 +46,6 @@ def least_bytes(new: VolumeSettings) -> int:
 def require_security(new: VolumeSettings) -> None:
     """Raises FsError if the export rules need Kerberos or TLS, and this node cannot provide it."""
     require_of_node(new.volume, rules_of(new.clients, new.exports))
-
-
-def require_same_services(name: str, new_name: str, *, force: bool) -> None:
-    """Services follow a volume by its name, so they must be attached to the new name before a rename."""
-    if (units := Units(name).wanted()) and Units(new_name).wanted() != units and not force:
-        follow = f"run `systemctl add-wants {Units(new_name).target} {' '.join(units)}` on every node or use --force"
-        raise RequestRefused(f"its services would not follow the new name: {follow}. Nothing was changed")
 
 
 def create_volume(

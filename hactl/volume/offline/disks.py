@@ -127,8 +127,8 @@ def refuse_erased_member(device: str, cluster: Config) -> None:
 
 
 def refuse_unfinished_adoption(volume: VolumeStatus) -> None:
-    """Raises LabelError if this node sees that no node would take the volume. One that had an owner needs no look."""
-    for disk in read_disks() if volume.owner is None else ():
+    """Raises LabelError if this node sees that no node would take the volume."""
+    for disk in read_disks():
         if isinstance(disk.label, Label) and disk.label.volume_uuid == volume.uuid:
             refuse_unfinished(disk.label)
 

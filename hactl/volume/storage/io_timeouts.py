@@ -16,12 +16,11 @@ from fencing.devices._nvme_host import controllers
 from fencing.label import Label
 from fencing.preflight.promises import StoragePromise, is_accepted
 from hactl.volume.storage.kinds import kind_of
+from nodewatch.config.cluster import STORAGE_MARGIN_S
 from nodewatch.config.timing import Timing
 
 SYS_CLASS = Path("/sys/class")
 FOREVER_S = 1 << 30
-MARGIN_S = 3
-"""The storage may have gone a second before the first unanswered check, and closing the floating IP takes time."""
 USEFUL_S = 10
 """Shorter timeouts end before an initiator has logged in again."""
 _SCSI_RETRIES = 5
@@ -43,7 +42,7 @@ def patience_ms(label: Label, queueing_s: Iterable[int], limit_s: int) -> int:
     may_wait = kind_of(label).waits_for_luns and not is_accepted(StoragePromise.PERSISTENCE, label.risk)
     if shortest_s < USEFUL_S or not may_wait:
         return 0
-    return min(shortest_s - MARGIN_S, limit_s) * 1000
+    return min(shortest_s - STORAGE_MARGIN_S, limit_s) * 1000
 
 
 def queueing_s(devices: Iterable[str]) -> dict[str, int]:

@@ -43,6 +43,13 @@ def test_commands_that_only_read_do_not_import_what_the_others_need() -> None:
     assert "hactl.protocol.status" not in imported_by(load, "config show", "config check")  # The parser takes its time.
 
 
+def test_commands_that_hactld_carries_out_do_not_import_the_code_that_uses_disks():
+    load = "for path in sys.argv[1:]:\n group = main\n for name in path.split(): group = group.commands[name]"
+    orders = "volume move,volume start,volume snapshot create,volume snapshot protect,export add,maintenance,node drain"
+    loaded = imported_by(load, *orders.split(","))
+    assert "hactl.cli.volume.change" in loaded and not (COSTLY - {"hactl.volume"}) & loaded
+
+
 @pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs lazy imports")
 def test_no_help_text_imports_what_its_command_needs() -> None:
     walk = "def walk(c): c.main(standalone_mode=False), [*map(walk, getattr(c, 'commands', {}).values())]"

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from fencing.label import ADAPTIVE, FORMAT
-from hactl.cli.volume.create import first_protect_days
+from hactl.snapshots.commands.layer import first_protect_days
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
 
