@@ -82,10 +82,8 @@ class Scanner:
         data = self._read_any(sources, *piece)
         return None if data is None else hash(data)
 
-    def differences(self, sources: Sequence[str], disk: str, piece: Extent, digest: int | None) -> set[int]:
-        """Returns the blocks that differ, or that one side cannot read. `digest` is that of an earlier source read."""
-        if digest is not None and self.digest([disk], piece) == digest:
-            return set()
+    def differences(self, sources: Sequence[str], disk: str, piece: Extent) -> set[int]:
+        """Returns the blocks that differ, or that one side cannot read."""
         doubtful = set(range(*piece, BLOCK_BYTES))
         for _ in range(_READINGS):
             own, other = dict(self.parts([disk], *piece)), dict(self.parts(sources, *piece))
@@ -159,11 +157,14 @@ class LegReader:
     def compare(
         self, sources: Sequence[str], disk: str, extents: Sequence[Extent], digests: Mapping[Extent, int]
     ) -> Future[list[int]]:
-        """Returns the blocks that need a `recheck`. A piece that still has its digest needs no second source read."""
-        scanner = self._scanner()
+        """Returns the blocks that need a `recheck`. Both sides are read at the same time, but a source is not read for
+        a piece that has one of the `digests`, unless the disk differs from that."""
+        scanner, second, pieces = self._scanner(), self._scanner(), [*_pieces(extents, _SIZES[0])]
 
         def run() -> list[int]:
-            found = (scanner.differences(sources, disk, at, digests.get(at)) for at in _pieces(extents, _SIZES[0]))
+            expected = in_background(lambda: [digests.get(at) or second.digest(sources, at) for at in pieces])
+            pairs = zip(pieces, [scanner.digest([disk], at) for at in pieces], expected.result(), strict=True)
+            found = (scanner.differences(sources, disk, at) for at, own, other in pairs if own is None or own != other)
             return sorted(offset for offsets in found for offset in offsets if offset not in self._scratch)
 
         return in_background(run)
