@@ -104,7 +104,7 @@ class PoolDevices:
         retry_busy(partial(_dm.remove, self._prefix + "volume"))
         self.load_volume(layout, device)
 
-    def fill(self, layout: PoolLayout, device: int, blocks: Iterable[int]) -> None:
+    def fill(self, layout: PoolLayout, device: int, blocks: Iterable[int], cancelled: threading.Event) -> None:
         """Makes the pool give these blocks to the thin device. One write of a page suffices for each.
 
         The pool zeroes the rest of each block, and clients' writes wait behind that, so few are requested at a time."""
@@ -112,6 +112,8 @@ class PoolDevices:
         with open(self._load(part, self._thin(layout, device), True), "r+b", buffering=0) as opened:
             _dm.remove(self._prefix + part, deferred=True)
             for number, block in enumerate(blocks, 1):
+                if cancelled.is_set():
+                    raise OSError(errno.ECANCELED, "the volume is being stopped")
                 os.pwrite(opened.fileno(), bytes(BLOCK_BYTES), block * layout.block_bytes)
                 if number * layout.block_bytes % _FILLED_AT_ONCE_BYTES == 0:
                     os.fsync(opened)

@@ -74,6 +74,8 @@ class ThinPool:
         self._restoring: Collection[str] = ()
         self._filling: int | None = None
         self._stopped = False
+        self.ending = threading.Event()
+        """It cancels the growth of a filler, for which the clients would wait in a planned move."""
 
     @classmethod
     def find(cls, devices: PoolDevices) -> ThinPool | None:
@@ -265,7 +267,7 @@ class ThinPool:
                     self._change(lambda catalog: replace(catalog, unlisted=(*catalog.unlisted, device)))
                 with Tolerated(errno.EEXIST):
                     self.devices.send(f"create_thin {device}")
-            self.devices.fill(self.catalog.layout, device, range(self.fillers[place], blocks))
+            self.devices.fill(self.catalog.layout, device, range(self.fillers[place], blocks), self.ending)
             self._note_filler(place, blocks)
         finally:
             self._filling = None

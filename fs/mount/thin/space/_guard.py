@@ -105,6 +105,7 @@ class SpaceGuard:
             JOBS.start(f"{name}-{self.pool.devices.volume}", partial(self._attempt, name, step), POLL_S)
 
     def stop(self) -> None:
+        self.pool.ending.set()
         for name in ("limit", "evict"):  # The first may need the second in order to end.
             JOBS.stop(f"{name}-{self.pool.devices.volume}")
         GUARDS.pop(self.pool.devices.storage, None)
@@ -115,7 +116,7 @@ class SpaceGuard:
             step()
             self._failing.discard(name)
         except OSError as error:
-            if name not in self._failing:
+            if name not in self._failing and not self.pool.ending.is_set():
                 _log.error("volume=%s cannot manage the space of its snapshots: %s", self.pool.devices.volume, error)
             self._failing.add(name)
         return _HURRIED_POLL_S if name == "evict" and time.monotonic() < self._hurried_until_s else POLL_S

@@ -45,7 +45,7 @@ class FineDisk(Disk):
             self.thin[device][file], self.users[contents] = contents, 1
         assert len(self.users) <= POOL_MIB
 
-    def fill(self, layout, device, blocks):
+    def fill(self, layout, device, blocks, cancelled):
         for file in range(len(self.thin[device]), blocks.stop // MIB_BLOCKS):
             self.put(device, file, next(self.numbers))
 

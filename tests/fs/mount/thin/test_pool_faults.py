@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from fs.errors import FsError
-from fs.mount.thin import _pool
+from fs.mount.thin import _devices, _pool
 from fs.mount.thin._snapshots import ThinSnapshots
 from fs.mount.thin.catalog import BALLAST, REMOVE, RESTORE, Catalog, PoolState, marker
 from fs.mount.thin.layout import PoolLayout, length
@@ -90,7 +90,7 @@ class Disk:
             elif self.thin.pop(int(device), None) is None:
                 raise OSError(errno.ENODATA, "no such device")
 
-    def fill(self, layout, device, blocks):
+    def fill(self, layout, device, blocks, cancelled):
         with self.fallible():
             self.thin[device] = (-1,)
 
@@ -252,6 +252,20 @@ def test_only_a_lasting_protection_lets_clients_use_snapshots_without_hactld(dis
     assert pool.update_protections()[name] and needs_guard(is_shown=True)
     pool.hold(name, "admin", held=True)
     assert not needs_guard(is_shown=True)
+
+
+def test_a_move_does_not_wait_until_a_filler_is_written(disk, monkeypatch, tmp_path):
+    pool, guard = disk.take()
+    (thin := tmp_path / "thin").touch()
+    devices, write = _devices.PoolDevices("v1", "uuid", "storage"), _devices.os.pwrite
+    monkeypatch.setattr(devices, "_load", lambda *_: thin)
+    monkeypatch.setattr(disk, "fill", devices.fill)
+    monkeypatch.setattr(_devices, "_dm", Mock(status=lambda name: None))
+    monkeypatch.setattr(pool, "stop", Mock())  # The real stop first waits for the job.
+    monkeypatch.setattr(_devices.os, "pwrite", lambda *arguments: (write(*arguments), guard.stop()))
+    with pytest.raises(OSError, match="being stopped"):
+        pool.grow_filler(0, PART_BLOCKS)
+    assert thin.stat().st_size == 4096 and pool.fillers[0] == 0
 
 
 def test_the_next_primary_of_a_full_pool_deletes_the_ballast_while_the_journal_is_replayed(disk):
