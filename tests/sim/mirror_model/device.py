@@ -80,6 +80,8 @@ class Kernel:
     def grow(self, disks, data_bytes, skips_unused):
         """The model has no new chunks. It shows what the replacement of the bitmap does to the old ones."""
         array, md, bitmap = self.array, self.md, bitmap_for(data_bytes)
+        noted = any(each.label and each.label.annex.unequal_from for each in self.world.arrays.values())
+        assert noted or not skips_unused, "no label tells 0.5.0 that the unused blocks differ"
         with array.changing:
             with md.busy:
                 interrupted, md.has_bitmap = not md.has_bitmap, False
