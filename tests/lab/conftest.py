@@ -7,7 +7,6 @@ from tests.lab.labs import HERE, keep_consoles
 
 SHARING = (
     *("test_topologies.py", "test_exports.py", "test_clerk.py"),
-    *("test_networks.py", "test_two_nodes.py"),
     *("test_service_health.py", "test_service_drills.py"),
 )
 """The files of each line run one after another in the same `shared_lab`."""

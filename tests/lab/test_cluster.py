@@ -96,6 +96,7 @@ def test_every_command_of_the_runbooks_works_or_is_refused_as_expected(lab: Lab,
     assert (after["state"], after["server"], after["epoch"]) == ("serving", before["server"], before["epoch"])
 
 
+@pytest.mark.long
 def test_dormant_clients_keep_the_locks_that_they_take_around_a_kill_and_a_move(lab: Lab) -> None:
     """The next drill waits for the killed node."""
     assert_sleepers_valid(lab, rounds=2)

@@ -24,7 +24,7 @@ from hwlab.runner.drillfile import ExpectStep, load_drill
 from hwlab.runner.series import play_once
 from tests.lab.labs import TRIES, fresh_lab
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 TOPOLOGY = """
 name = "toy"

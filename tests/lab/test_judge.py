@@ -23,6 +23,7 @@ def judged(name, topology, kernels, seed, minutes):
     return result
 
 
+@pytest.mark.long
 def test_a_few_rounds_violate_no_rule():
     result = judged("judge", "judge", ["6.1"], SHORT_SEED, minutes=1)
     assert min(result.copies, result.met, result.writes, result.reads, result.scans) > 0

@@ -12,9 +12,9 @@ import pytest
 from hwlab.cluster.setup import CONFIG, status, wait_until, wait_until_serving
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import HERE, WritingClient, locks, power_cycle, server, shared_lab
+from tests.lab.labs import HERE, WritingClient, locks, power_cycle, served_lab, server
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 FLOATING = "10.77.1.50"
 KINDS = {"n1": "ipvlan", "n2": "macvlan"}
@@ -64,8 +64,8 @@ def connects(host: Host) -> bool:
 
 
 @pytest.fixture(scope="module")
-def lab(request) -> Iterator[Lab]:
-    with shared_lab(request, "networks", "two") as made:
+def lab() -> Iterator[Lab]:
+    with served_lab("networks", "two") as made:
         yield made
 
 
@@ -148,7 +148,6 @@ print(*ThreadPoolExecutor(1).map(listen, ("10.77.1.50/24", "10.77.1.51/24")))
     assert node.sh('PYTHONPATH=/usr/lib/hactl python3 -c "$1" "$2"', script, kind(node)).split() == ["True", "False"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", KINDS)
 def test_the_parent_is_put_into_a_bridge_as_the_manual_says(lab, name):
     node, writer = move(lab, name), WritingClient(lab.hosts["c1"])
@@ -168,7 +167,6 @@ def test_the_parent_is_put_into_a_bridge_as_the_manual_says(lab, name):
     assert writer.end()["acknowledged"]
 
 
-@pytest.mark.long
 def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(lab):
     """The lab's kernel has no netfilter tables for IP, so the manual's unit loads a routing rule that blocks the nodes.
 
@@ -197,7 +195,6 @@ def test_the_firewall_of_the_manual_is_in_place_before_a_rebooted_node_serves(la
     settle(lab)
 
 
-@pytest.mark.long
 def test_the_last_node_unmounts_its_own_volume_before_hactl_stops(lab):
     node = server(lab)
     node.sh("ip -n hactl-v1 rule delete to 10.77.1.8/29", check=False)

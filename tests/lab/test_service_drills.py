@@ -18,6 +18,7 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
         yield made
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["client-network-down", "nfsd-stopped"])
 def test_the_median_pause_of_three_runs_meets_the_goal(lab: Lab, name: str) -> None:
     assert_valid(lab, name, runs=3)

@@ -13,20 +13,20 @@ from hwlab.cluster.setup import CONFIG, serve
 from hwlab.machines.protocols import Host, Lab
 from hwlab.machines.ssh import in_parallel
 from hwlab.machines.topology import HostRole
-from tests.lab.labs import assert_valid, shared_lab
+from tests.lab.labs import assert_valid, served_lab
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.long]
 
 ROUNDS = 6
 
 
 @pytest.fixture(scope="module")
-def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
-    with shared_lab(request, "twonodes", "two", hand_on=False) as made:
+def lab() -> Iterator[Lab]:
+    with served_lab("twonodes", "two") as made:
         yield made
 
 
-@pytest.mark.parametrize("name", ["two-node-split", pytest.param("kill-primary", marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", ["two-node-split", "kill-primary"])
 def test_a_drill_of_two_nodes_is_valid(lab: Lab, name: str) -> None:
     assert_valid(lab, name)
 
