@@ -34,6 +34,7 @@ from hactl.cli.volume.offline import NOT_SERVED, find_stopped, stop_state
 from hactl.cli.volume.plan import Plan, backups, force_option, pause_of, plan_option, planned_move, stall_of_move
 from hactl.cli.volume.show import look
 from hactl.config.settings import load
+from hactl.errors import RequestRefused
 from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
@@ -369,4 +370,4 @@ def _require_same_services(name: str, new_name: str, *, force: bool) -> None:
     """Services follow a volume by its name, so they must be attached to the new name before a rename."""
     if (units := Units(name).wanted()) and Units(new_name).wanted() != units and not force:
         follow = f"run `systemctl add-wants {Units(new_name).target} {' '.join(units)}` on every node or use --force"
-        fail(f"its services would not follow the new name: {follow}. Nothing was changed", Exit.REFUSED)
+        raise RequestRefused(f"its services would not follow the new name: {follow}. Nothing was changed")
