@@ -10,7 +10,6 @@ from typing import Unpack
 
 import click
 
-from fs._units import Units
 from hactl.cli import render
 from hactl.cli.changes import changing, in_history, unchanged
 from hactl.cli.client import Exit, fail, progress, wait_until
@@ -34,7 +33,6 @@ from hactl.cli.volume.offline import NOT_SERVED, find_stopped, stop_state
 from hactl.cli.volume.plan import Plan, backups, force_option, pause_of, plan_option, planned_move, stall_of_move
 from hactl.cli.volume.show import look
 from hactl.config.settings import load
-from hactl.errors import RequestRefused
 from hactl.local_disks.commands.privacy import require_private_settings
 from hactl.protocol.changes import ChangeRequest, ChangeSettings, to_json
 from hactl.protocol.client import call
@@ -43,6 +41,7 @@ from hactl.protocol.placement import MoveVolume
 from hactl.protocol.status import ClusterStatus, GetStatus, VolumeState, VolumeStatus, Wanted
 from hactl.protocol.volumes import ProbeAddress, RescanDisks, SetVolume
 from hactl.usage.requests import PlanQuotas
+from hactl.volume.offline.renaming import require_same_services
 from hactl.volume.offline.rules import require_stopped
 from hactl.volume.settings import (
     check_interfaces,
@@ -249,7 +248,7 @@ def volume_rename(name: str, new: str, planning: bool, force: bool, timeout_s: f
             f"[fencing] distrust in {config} must list both {name} and {new} on every node. Nothing was changed",
             Exit.REFUSED,
         )
-    _require_same_services(name, new, force=force)
+    require_same_services(name, new, force=force)
     for unit in sorted({path.name for path in ENABLED_UNITS.glob(f"*/hactl-*@{name}.*")}):
         warn(f"{unit} keeps the old name; set up {unit.replace(f'@{name}.', f'@{new}.')} instead, on every node")
     change = ChangeSettings(volume=name, force=force, name=new)
@@ -364,10 +363,3 @@ def wait_for_volume(name: str, done: Callable[[VolumeStatus], bool], timeout_s: 
         slowly=lambda one: bool(one.move_awaits),
         hint=lambda one: "; ".join(one.problems) or (SERVED_ELSEWHERE if one.is_served else "No reason is known"),
     )
-
-
-def _require_same_services(name: str, new_name: str, *, force: bool) -> None:
-    """Services follow a volume by its name, so they must be attached to the new name before a rename."""
-    if (units := Units(name).wanted()) and Units(new_name).wanted() != units and not force:
-        follow = f"run `systemctl add-wants {Units(new_name).target} {' '.join(units)}` on every node or use --force"
-        raise RequestRefused(f"its services would not follow the new name: {follow}. Nothing was changed")

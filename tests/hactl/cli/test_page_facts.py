@@ -67,7 +67,7 @@ def test_the_plan_of_a_drain_says_when_no_backup_node_is_left_or_none_is_ready(d
 
 
 def test_the_plan_of_a_move_includes_its_warning(daemon, monkeypatch):
-    monkeypatch.setattr("hactl.cli.volume.plan.move_warning", lambda volume, node: "WARNING: a shell is in it")
+    monkeypatch.setattr("hactl.cli.hosts.blockers.move_warning", lambda volume, node: "WARNING: a shell is in it")
     daemon.update(status=ok(STATE), history=ok([]))
     assert "a shell is in it" in json.loads(run("volume", "move", "v1", "--plan", "--json").stdout)["output"]
     assert "a shell is in it" in run("volume", "move", "v1", "--plan").stderr

@@ -14,7 +14,6 @@ from fencing.devices import _discover
 from fs import _units
 from hactl.cli.volume import change as change_commands
 from hactl.cli.volume import recover
-from hactl.cli.volume import stopped as stopped_commands
 from hactl.errors import NoAnswer, RequestRefused
 from tests.hactl.cli.examples import STATE as BY_NODES
 from tests.hactl.cli.examples import run
@@ -97,7 +96,7 @@ def test_a_volume_whose_disks_are_gone_is_forgotten(daemon: dict[str, Any], monk
     """Also after an interrupted removal: its labels are gone, and not all nodes heard of it."""
     answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "stopped"}]})
     daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
-    monkeypatch.setattr(stopped_commands, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
+    monkeypatch.setattr("hactl.cli.volume.offline.load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
     monkeypatch.setattr(_discover, "disks", list)
     assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
     assert run("volume", "remove", "v1", "--yes", "--wipe").exit_code == 1
@@ -111,7 +110,7 @@ def test_a_volume_whose_disks_are_gone_is_forgotten(daemon: dict[str, Any], monk
 def test_a_volume_that_no_node_found_after_a_restart_is_forgotten(daemon, monkeypatch):
     answer(daemon, {**STATE, "volumes": [], "missing_volumes": [{"name": "v1", "uuid": "u"}]})
     daemon["stop-state"] = daemon["rescan"] = {"ok": True, "result": {}}
-    monkeypatch.setattr(stopped_commands, "load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
+    monkeypatch.setattr("hactl.cli.volume.offline.load", lambda path: SimpleNamespace(cluster=SimpleNamespace(uuid="")))
     monkeypatch.setattr(_discover, "disks", list)
     assert "volume v1 is removed" in run("volume", "remove", "v1", "--yes").output
 
