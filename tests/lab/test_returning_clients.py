@@ -211,8 +211,13 @@ def test_a_move_waits_for_a_client_whose_reply_is_lost(lab, programs):
         wait_until(lambda: status(nodes)["volumes"][0]["move_awaits"] == ["10.77.1.21"], "the move to wait")
         inject("heal", program.host)
         assert (program.result(), moving.wait(120)) == ("done", 0)
-    steps = [entry for entry in history(successor) if "steps" in entry][-1]["steps"]
-    assert any("clients that were cut off: 1)" in step["detail"] for step in steps)
+    epoch = status(nodes)["volumes"][0]["epoch"]
+
+    def recorded():  # The history has the move only once all clients are back.
+        return [entry["steps"] for entry in history(successor) if "steps" in entry and entry["epoch"] == epoch]
+
+    wait_until(recorded, "the record of the move")
+    assert any("clients that were cut off: 1)" in step["detail"] for step in recorded()[-1])
 
 
 @pytest.mark.long
