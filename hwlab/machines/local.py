@@ -194,7 +194,7 @@ class GuestPower:
 
     def off(self) -> None:
         procs.kill_all(self.processes, self._name)
-        if self._guest.spec.loses_cache or self._guest.spec.network_disk:
+        if self._guest.spec.uses_nbd:
             uml.lose_cache(self._guest)
         self._command.forget()
 

@@ -93,6 +93,10 @@ class HostSpec:
         """In the order of its interfaces."""
         return (*self.addresses, *self.observes)
 
+    @property
+    def uses_nbd(self) -> bool:
+        return self.loses_cache or self.network_disk
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LunSpec:

@@ -26,7 +26,7 @@ def command(guest: Guest) -> list[str]:
     if guest.spec.role is HostRole.TARGET:
         saved_reservations(guest).mkdir(parents=True, exist_ok=True)
     image = image_below(guest)
-    if guest.spec.loses_cache or guest.spec.network_disk:
+    if guest.spec.uses_nbd:
         _ensure_cache(guest)
     if (kernel := _chosen_kernel(guest)) is None:
         return [str((image / "linux").resolve()), *kernel_arguments(guest, image)]
@@ -87,7 +87,7 @@ def kernel_arguments(guest: Guest, image: Path) -> list[str]:
         for index, network in enumerate(guest.spec.networks)
     ]
     disks = [f"ubd{number}={file}" for number, file in enumerate(guest.disks, start=1)]
-    if guest.spec.loses_cache or guest.spec.network_disk:
+    if guest.spec.uses_nbd:
         disks[0] = f"hwlab.cache={','.join(_cache_portal(guest))}"
     arguments += disks
     if guest.spec.role is HostRole.TARGET:
