@@ -64,6 +64,8 @@ class Annex:
     """When each leg came back without proof of its continuity, since the legs were last known to be equal."""
     unverified: tuple[tuple[int, int], ...] = ()
     """The ranges of bytes that md may have counted as copied, although hactld has not verified them."""
+    filled: Mapping[str, int] = field(default_factory=dict)
+    """The byte up to which a blank leg has all used chunks that md has not marked."""
 
     def token_at(self, seq: int) -> str | None:
         """Returns None if the history does not reach back that far."""
@@ -113,6 +115,7 @@ def from_json(text: str | bytes) -> Annex:
             returned_unix_s={wwid: int(unix_s) for wwid, unix_s in found["returned_unix_s"].items()},
             compare_next=tuple((int(start), int(end)) for start, end in found.get("compare_next", ())),
             unverified=tuple((int(start), int(end)) for start, end in found["unverified"]),
+            filled={wwid: int(offset) for wwid, offset in found.get("filled", {}).items()},
             **{name: int(found[name]) for name in _NUMBERS},
         )
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):

@@ -38,20 +38,30 @@ def with_members(label: Label, members: Mapping[str, MirrorMember], **more: Any)
     for moving in ("joining", "leaving"):
         more.setdefault(moving, tuple(wwid for wwid in getattr(label, moving) if wwid in members))
     more |= {"wwids": wwids, "sizes": sizes, "states": states, "seen": seen, "sites": sites}
-    return replace(label, stack=MIRROR, member=0, **more)
+    return replace(_unfilled(label, set(label.wwids) - set(wwids)), stack=MIRROR, member=0, **more)
 
 
 def changed(label: Label, wwids: Collection[str], **values: Any) -> Label:
     """These members get these values."""
     if label.stack != MIRROR or not wwids:
         return label
-    members = of(label).items()
+    members, label = of(label).items(), _unfilled(label, wwids if "state" in values else ())
     return with_members(label, {wwid: each._replace(**values) if wwid in wwids else each for wwid, each in members})
 
 
 def noted(label: Label, **values: Any) -> Label:
     """The annex gets these values."""
     return replace(label, annex=replace(label.annex, **values))
+
+
+def filled(label: Label, wwid: str, offset: int) -> Label:
+    """Notes the progress of a blank leg. The note ends when the leg is given any state, even `blank` again."""
+    return noted(label, filled={**label.annex.filled, wwid: offset}) if wwid in having(label, BLANK) else label
+
+
+def _unfilled(label: Label, wwids: Collection[str]) -> Label:
+    kept = {wwid: offset for wwid, offset in label.annex.filled.items() if wwid not in wwids}
+    return label if kept == label.annex.filled else noted(label, filled=kept)
 
 
 def known_equal(label: Label) -> Label:

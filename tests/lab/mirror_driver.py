@@ -22,8 +22,7 @@ sys.path.insert(0, "/usr/lib/hactl")
 
 from fs.mount.mirror._bitmaps import read_direct
 from fs.mount.mirror._device import MirrorDevice
-from fs.mount.mirror.model import CLEAR_S, Bitmap, BlockState, LegCondition
-from fs.mount.mirror.used import UsedBlocks
+from fs.mount.mirror.model import ALL_CHUNKS, CLEAR_S, Bitmap, BlockState, LegCondition
 from fs.shared import _dm
 from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy
 from hactl.volume.storage.mirror.rescue import Rescue
@@ -277,7 +276,7 @@ def stale_first_leg(folder: Path) -> dict[str, object]:
             offsets = rig.scatter(20, seed=100 * seed, first=64 * MIB)
             rig.device.copier.tune(1, {})
             if case == "new":
-                rig.device.copier.mark(UsedBlocks())
+                rig.device.copier.mark(ALL_CHUNKS)
             copy = rig.attach("a")
             stale = sum(read(rig.device.data, at) != block_for(at) for at in offsets)
             copying = not rig.device.idle()
@@ -476,7 +475,7 @@ def lost_on_both(folder):
 
     def begin():
         rig.wait(device.copier.may_start)
-        device.copier.mark(UsedBlocks())
+        device.copier.mark(ALL_CHUNKS)
         copy = rig.attach("c")
         rig.step(copy, window=2 * MIB)
         return copy

@@ -105,9 +105,10 @@ def test_a_replacement_and_a_comparison_cover_only_what_files_and_snapshots_use(
         wait_until(lambda: not volume(lab)["problems"] and not volume(lab)["change"], "the replacement", every_s=1)
 
     assert 0.05 < shares(lab, compare)["n2:ubdc"][0] < 0.2, pool
+    for node in ("n2", "n1"):  # md copies the chunks of recent writes itself, and a move clears their marks.
+        n1.sh(f"hactl volume move v2 {node}", timeout_s=90)
     replaced = shares(lab, replace)
-    # hactld and md each read a source once, so the two old disks together read every used block twice.
-    assert max(replaced["n2:ubdd"]) < 0.2 and replaced["n1:ubdc"][0] + replaced["n2:ubdc"][0] < 0.4
+    assert max(replaced["n2:ubdd"]) < 0.2 and replaced["n1:ubdc"][0] + replaced["n2:ubdc"][0] < 0.2
     n1.sh("cd /srv/v2/export; " + SMALL_FILES, "last")
     assert shares(lab, compare)["n2:ubdd"][0] < 0.2
     sums = n1.sh(SUMS)

@@ -21,6 +21,8 @@ from .parallel import print_counts
 
 PLOTS, PLOT_SHARE = ("restore", "meet_a_copy", "tear_a_write", "restore", "lose_a_leg", "meet_a_copy", "tamper"), 0.2
 """The methods that aim several faults at one moment. Each seed prefers one of them."""
+FILL_SHARE = 0.15
+"""Only a mirror with a pool has fills, and its seeds aim so many of their misfortunes at one."""
 LATENCIES_S = (0.05, 0.1, 0.1, 0.4, 1, 2)
 SICKNESSES = ("hung", "slow", "failing")
 SICK = (*SICKNESSES, "flapping", "unreadable", "decaying", "unreadable bitmap", "sluggish")
@@ -39,7 +41,9 @@ class World(AdministeredCluster):
     def misfortune(self):
         random, owner, disks = self.random, self.owner(), len(self.arrays)
         self.take_snapshots()
-        if random.random() < PLOT_SHARE:
+        if self.has_pool and random.random() < FILL_SHARE:
+            self.meet_a_fill()
+        elif random.random() < PLOT_SHARE:
             plot = self.favourite_plot if random.random() < 0.6 else random.choice(PLOTS)
             if random.random() < 0.7:
                 self.calm_down(clear_bits=plot not in ("tear_a_write", "lose_a_leg"))
@@ -162,6 +166,36 @@ class World(AdministeredCluster):
         self.run(0 if moment == "attach" else random.choice((0, 0, 0, 0.3, 3)))
         likely = ("restart",) * 4 if moment == "attach" else ("move", "move", "long freeze")
         World.strike(self, (*likely, "restart", "move", "crash", "array", "path"))
+
+    def meet_a_fill(self, faults=("restore", "restore", "tamper", "sicken", "strike", "strike")):
+        """A leg is replaced or overwritten. A fault then meets the fill, and clients write behind and ahead of it."""
+        random = self.random
+        self.calm_down(clear_bits=random.random() < 0.7)
+        if not (owner := self.owner()):
+            return
+        legs = sorted(members.legs(owner.recorded))
+        if len(self.arrays) < 5 and random.random() < 0.5:
+            owner.order(partial(self._replace, owner, random.choice(legs)))
+        elif members.is_whole(owner.recorded):
+            owner.order(partial(self._overwrite, owner, random.choice(legs)))
+        for _ in range(random.randint(1, 3)):
+            earlier = {wwid: array.snapshot(self.now_s) for wwid, array in self.arrays.items() if array.label}
+            if not self.run(7, until=["fill"]):
+                return
+        self.counts["faults at a fill"] += 1
+        self.run(random.choice((0, 0, 0.3, 2)))
+        self.change_hot_chunk()
+        match random.choice(faults):
+            case "restore":  # The leg is not attached, so the owner need not notice that it was away.
+                for wwid in sorted(earlier.keys() & owner.recorded.annex.filled.keys() if owner.owns else ()):
+                    self.arrays[wwid].restore(earlier[wwid])
+                    self.counts["disks restored"] += 1
+            case "tamper" if self.owner():
+                self.tamper(random.choice(legs))
+            case "sicken":
+                self.sicken()
+            case "strike":
+                World.strike(self, ("move", "move", "restart", "crash", "array", "path", "split", "grow"))
 
     def tear_a_write(self):
         """The owner crashes when one leg has a write. Half of the time, a leg is being replaced."""

@@ -92,8 +92,8 @@ def ignore_torn_writes(in_sync, *, resyncing):
     return may_start_copy(in_sync, resyncing=resyncing and sum(in_sync.values()) == 1)
 
 
-def return_without_comparison(label, wwid, unix_s, **more):
-    return members.noted(RETURNING(label, wwid, unix_s, **more), compare_from=0)
+def return_without_comparison(label, wwid, unix_s):
+    return members.noted(RETURNING(label, wwid, unix_s), compare_from=0)
 
 
 def suspect_the_other_leg(label, near):

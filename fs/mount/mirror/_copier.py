@@ -2,7 +2,7 @@
 
 md sets a chunk's bit on all legs before it writes there, and keeps it while a leg is missing. The leg that was missing
 has bits of its own, for what was under way or in its cache when it failed. What either bitmap has is copied. A new leg
-gets the bits of all used blocks, so the next owner continues its copy.
+gets the bits of all that it lacks, so the next owner continues its copy.
 
 md's own word that a copy is finished proves nothing, because it skips what it could not read. Every copy therefore has
 a limit, which `hactl/volume/storage/mirror/copies.py` raises as it verifies the data.
@@ -20,7 +20,6 @@ from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import flush
 from fs.mount.mirror._shield import Shield
 from fs.mount.mirror.model import CLEAR_S, NEVER_S, Extent, Marks, may_start_copy
-from fs.mount.mirror.used import UsedBlocks
 
 
 @dataclass(slots=True)
@@ -64,10 +63,9 @@ class Copier:
             chunks |= array.area.read(f"/dev/{member.removeprefix('dev-')}", bitmap)
         return Marks(bitmap, chunks)
 
-    def mark(self, used: UsedBlocks) -> None:
-        chunks = used.chunks(self._array.bitmap)
+    def mark(self, chunks: int) -> None:
         with self._array.frozen():
-            self._mark_missed(chunks)
+            self._mark_missed(chunks & self._array.bitmap.everything)
 
     def pin_marks(self) -> None:
         """Counts the recent writes as missed by the absent legs, or md would clear their bits when it stops."""

@@ -1,4 +1,4 @@
-"""Reads and compares the disks below a mirror, without md. Offsets are bytes of the mirrored area.
+"""Reads, compares and copies the disks below a mirror, without md. Offsets are bytes of the mirrored area.
 
 Long reads go straight to the disks, on threads of their own, so that neither md nor a planned move waits for them.
 `sources` lists disks with the same data, and each block comes from the first one that can read it.
@@ -12,11 +12,12 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from operator import ne
 from typing import TypeVar
 
+from fs.kernel._device import retry_busy
 from fs.mount.mirror._array import MdArray
 from fs.mount.mirror._bitmaps import write_direct
 from fs.mount.mirror._layers import is_intact
@@ -81,6 +82,14 @@ class Scanner:
         that end with their own CRC have the same one."""
         data = self._read_any(sources, *piece)
         return None if data is None else hash(data)
+
+    def copy(self, sources: Sequence[str], descriptor: int, piece: Extent) -> int | None:
+        """As `digest`, and writes the piece to an open disk."""
+        if (data := self._read_any(sources, *piece)) is None:
+            return None
+        if os.pwrite(descriptor, data, self._start + piece[0]) != len(data):
+            raise OSError(errno.EIO, "only a part was written")
+        return hash(data)
 
     def differences(self, sources: Sequence[str], disk: str, piece: Extent) -> set[int]:
         """Returns the blocks that differ, or that one side cannot read."""
@@ -151,6 +160,26 @@ class LegReader:
                     if len(found.unreadable) == unreadable_max:
                         return found
             return found
+
+        return in_background(run)
+
+    def copy(self, sources: Sequence[str], disk: str, extents: Sequence[Extent]) -> Future[dict[Extent, int | None]]:
+        """Writes to a disk that is not attached, and flushes it. Returns the digests for `compare`, and None for each
+        piece that no source can read.
+
+        The disk is opened exclusively. Until all writes have ended, even those of a killed hactld, it can therefore be
+        neither attached nor written by another job."""
+        scanner, second, pieces = self._scanner(), self._scanner(), [*_pieces(extents, _SIZES[0])]
+
+        def run() -> dict[Extent, int | None]:
+            with Descriptor(retry_busy(lambda: os.open(disk, os.O_WRONLY | os.O_DIRECT | os.O_EXCL))) as descriptor:
+                odd = in_background(lambda: {at: second.copy(sources, descriptor, at) for at in pieces[1::2]})
+                try:
+                    even = {at: scanner.copy(sources, descriptor, at) for at in pieces[::2]}
+                finally:
+                    wait([odd])
+                os.fsync(descriptor)
+            return even | odd.result()
 
         return in_background(run)
 

@@ -18,6 +18,8 @@ CLEAR_S = 12
 of two snapshots show no restore if they are less than two label heartbeats apart, so the bitmap must cover that."""
 NEVER_S = 2_000_000
 """With this interval, md clears no bit."""
+ALL_CHUNKS = -1
+"""It has the bit of every chunk, whatever the size of the mirror."""
 MOVED = b"hactl: the bitmap of this leg is in front of its label\n".ljust(BLOCK_BYTES, b"\0")
 """Replaces the header of the small bitmap on a leg that has a large one. The large bitmap counts only beside it."""
 _HEADER_BYTES = 256

@@ -10,7 +10,7 @@ MIB = 1 << 20
 COPY_OFFSETS = (MIB, MIB + (64 << 10))
 COPY_BYTES = 16 << 10
 BITMAP_OFFSET = MIB + (96 << 10)
-COMPLETE, COPYING = "complete", "copying"
+BLANK, COMPLETE, COPYING = "blank", "complete", "copying"
 
 _MAGIC = b"HACTL-LABEL\r\n\x1a\n\0"
 _HEADER = struct.Struct("<16sIIQ")

@@ -10,7 +10,7 @@ from hwlab.errors import LabError
 from hwlab.machines.ssh import Completed
 from hwlab.runner.judge import blocks, rules
 from hwlab.runner.judge.faults import DROP_S, Injector, Undo
-from hwlab.runner.judge.labels import COMPLETE, COPYING
+from hwlab.runner.judge.labels import BLANK, COMPLETE, COPYING
 from hwlab.runner.judge.plan import BITMAP_S, HEALTHY_DELAY_MS, SECTORS, Activity, Fault, Kind, Remedy, Role, Round
 from hwlab.runner.judge.rules import Damage, Rule, Violation
 from hwlab.runner.judge.scene import Scene
@@ -155,7 +155,7 @@ class RoundPlayer:
     def _is_running(self) -> bool:
         if self._plan.activity in (Activity.COMPARISON, Activity.GROWTH):
             return self._command is not None and not self._command.done()
-        return bool(self._watch.having(COPYING))
+        return bool(self._watch.having(COPYING) or (self._watch.having(BLANK) and self._status.get("copy")))
 
     def _has_begun(self) -> bool:
         self._follow_status()
@@ -214,7 +214,7 @@ class RoundPlayer:
         if (status.get("comparison") or {}).get("differing_bytes"):
             raise Violation(Rule.EQUAL, "; ".join(status["problems"]))
         healthy = {self._watch.wwid(disk) for disk in self._scene.disks if self._scene.is_healthy(disk)}
-        healthy -= {self._watch.wwid(disk) for disk in self._watch.having(COPYING)} if status["copy"] else set()
+        healthy -= {self._watch.wwid(disk) for disk in self._watch.having(BLANK, COPYING)} if status["copy"] else set()
         dropped = {leg["wwid"] for leg in status["sick_legs"] if leg["action"] in ("retrying", "excluded")} & healthy
         self._retry_due_s = min(self._retry_due_s, now_s + self._plan.patience_s) if dropped else math.inf
         if now_s >= self._retry_due_s and (self._retry is None or self._retry.done()):

@@ -60,8 +60,8 @@ class Watch:
         """Returns None for a disk that is not a member."""
         return self.label.states.get(self.wwid(disk))
 
-    def having(self, state: str) -> list[Disk]:
-        return [disk for disk in self._disks if self.state(disk) == state and not self._is_exempt(disk)]
+    def having(self, *states: str) -> list[Disk]:
+        return [disk for disk in self._disks if self.state(disk) in states and not self._is_exempt(disk)]
 
     def note_restore(self, disk: Disk) -> None:
         if self.state(disk) == COMPLETE:

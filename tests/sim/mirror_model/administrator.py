@@ -39,6 +39,10 @@ class AdministeredCluster(Cluster):
 
         node.keeper.update(plan)
 
+    def _overwrite(self, node, wwid):
+        """As `hactl volume retry-leg --overwrite` for legs that differ."""
+        node.keeper.update(lambda label: members.changed(label, [wwid] * members.is_whole(label), state=BLANK))
+
     def _allowance_s(self):
         return HEAL_REQUESTS * max(array.latency_s for array in self.arrays.values())
 

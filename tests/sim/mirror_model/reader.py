@@ -1,11 +1,12 @@
 """Stands in for `fs/mount/mirror/_reader.py` and `_bad_blocks.py`, which use the disks without md."""
 
 from concurrent.futures import Future
+from contextlib import suppress
 
 from fs.mount.mirror.model import BLOCK_BYTES, BlockState, SourceRead
 
 from .disks import CHUNK_BYTES, FREE, chunks_in
-from .legs import READ, failure
+from .legs import READ, Leg, failure
 from .threads import pause
 
 
@@ -54,6 +55,30 @@ class Reader(DirectIo):
             return SourceRead(digests, {at for at, block in blocks.items() if block is None})
 
         return self.in_background(run)
+
+    def copy(self, sources, disk, extents):
+        def run():
+            digests = {}
+            for chunk in chunks_in(extents):
+                block = None
+                with suppress(OSError):
+                    block = self.block(sources, chunk)
+                pause()
+                if block is not None:
+                    self._write(disk, chunk, block)
+                digests[chunk * CHUNK_BYTES, chunk * CHUNK_BYTES + BLOCK_BYTES] = block
+            return digests
+
+        return self.in_background(run)
+
+    def _write(self, wwid, chunk, block):
+        """A write that hangs for long is given up by the transport, and may still land."""
+        assert wwid not in self.layers.legs, "an attached leg is written past md"
+        leg = Leg(wwid, abort_s=self.world.now_s + self.world.random.choice((3, 30)))
+        if not self.layers._write(leg, lambda array: array.write(chunk, block)):
+            raise failure(wwid)
+        self.world.counts["chunks filled"] += 1
+        self.world.reach("fill")
 
     def compare(self, sources, disk, extents, digests):
         def is_doubtful(chunk):

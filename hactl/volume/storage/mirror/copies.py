@@ -1,4 +1,4 @@
-"""The one way to copy a leg: read the source, let md copy, compare the disks, and advance.
+"""Copies to an attached leg: read the source, let md copy, compare the disks, and advance.
 
 md skips a range that it cannot read, and may then report the copy as finished. So it gets one window at a time, and
 the leg counts only when hactld has found each window on it. The target gets every write meanwhile, so a block is good
@@ -77,6 +77,8 @@ class VerifiedCopy:
     targets: Mapping[str, str]
     announce: Callable[[tuple[Extent, ...]], object]
     began_s: float
+    filled_bytes: int = 0
+    """What the target has got since `began_s`, before it was attached."""
     _running_s: float = 0.0
     _allowed: int = 0
     _announced: int = 0
@@ -100,7 +102,8 @@ class VerifiedCopy:
 
     def progress(self, now_s: float) -> CopyProgress:
         verified = self._windows[0].start if self._windows else self._allowed
-        return progress(self.marks.bytes_beyond(0), self.marks.bytes_beyond(verified), now_s - self.began_s)
+        total_bytes = self.filled_bytes + self.marks.bytes_beyond(0)
+        return progress(total_bytes, self.marks.bytes_beyond(verified), now_s - self.began_s)
 
     def step(self, sources: Mapping[str, str], window: int, now_s: float) -> None:
         """`sources` has the disks of the complete legs, and md reads from the first. Work that has failed raises

@@ -56,17 +56,26 @@ def _all_due(label: Label) -> Label:
     return members.noted(label, compare_from=1, compare_next=((place, _END), (1, place)) if place > 1 else ())
 
 
-def returning(label: Label, wwid: str, unix_s: float, *, skips_unused: bool = False) -> Label:
-    """Returns the label with which the copy to this leg begins. `skips_unused` concerns a blank leg.
+def _before_full_copy(label: Label, wwid: str) -> Label:
+    is_pair = members.legs(label) - set(label.leaving) == {wwid, *best_first(label)[:1]}
+    return members.known_equal(label) if is_pair else _all_due(label)
+
+
+def filling(label: Label, wwid: str) -> Label:
+    """Returns the label with which the fill of a blank leg begins or continues."""
+    is_new = wwid in members.having(label, BLANK) and wwid not in label.annex.filled
+    return members.filled(_before_full_copy(label, wwid), wwid, 0) if is_new else label
+
+
+def returning(label: Label, wwid: str, unix_s: float) -> Label:
+    """Returns the label with which md's copy to this leg begins.
 
     Only marked chunks are copied and verified. Nothing marks what another program did to the disk while it was away,
     or a backup that has a recent label beside older data. Such a leg is therefore compared completely afterwards."""
     state, annex = members.of(label)[wwid].state, label.annex
     after = members.changed(label, [wwid], state=COPYING)
     if state == BLANK:
-        is_pair = members.legs(label) - set(label.leaving) == {wwid, *best_first(label)[:1]}
-        after = members.known_equal(after) if is_pair else _all_due(after)
-        return members.noted(after, unequal_from=1) if skips_unused else after
+        return members.noted(after, unequal_from=1) if wwid in annex.filled else _before_full_copy(after, wwid)
     if state == STALE and 0 <= unix_s - annex.data_unix_s.get(wwid, 0) < CONTINUOUS_S:
         return after
     returned = {leg: then_s for leg, then_s in annex.returned_unix_s.items() if leg in label.wwids}

@@ -321,10 +321,10 @@ class MirroredDisk(FencedDisk):
         keeper = self._keeper
         if keeper is None:
             return {}
-        handle = keeper.handle
+        handle, label = keeper.handle, keeper.handle.proposed
         return {
             wwid: member.state + ("" if wwid in handle.answering else ", unreachable")
-            for wwid, member in members.of(handle.proposed).items()
+            for wwid, member in members.of(members.changed(label, label.annex.filled, state=members.COPYING)).items()
         }
 
     def mirror_report(self) -> MirrorReport | None:

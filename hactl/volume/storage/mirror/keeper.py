@@ -143,8 +143,8 @@ class MirrorKeeper:
                 wanted = members.noted(wanted, unverified=())
             wanted = retries.reviewed(wanted, handle.ports.unix_s())
             is_committed = wanted is label and label is handle.label
-            if is_committed:
-                wanted = members.next_change(label, handle.current, legs) if self.device.assembled() else label
+            if is_committed and self.device.assembled():
+                wanted = members.next_change(label, handle.current, {*legs, *self._returns.filling})
             is_behind = not all(map(handle.is_writing, handle.behind()))
             is_overdue = now_s - self._committed_s >= (RETRY_S if is_behind else LABEL_HEARTBEAT_S)
             due = is_overdue or (heartbeat and self._has_committed)

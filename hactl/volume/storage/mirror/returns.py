@@ -12,11 +12,12 @@ from fencing.mirror import members
 from fencing.mirror.members import BLANK, COPYING, STALE
 from fencing.mirror.quorum import MirrorHandle
 from fs.mount._file_system import MirrorDevice
-from fs.mount.mirror.model import CLEAR_S, CopyProgress, LegCondition
+from fs.mount.mirror.model import ALL_CHUNKS, CLEAR_S, CopyProgress, LegCondition
 from fs.mount.mirror.used import UsedBlocks
 from hactl.volume.storage.mirror import differences, retries
 from hactl.volume.storage.mirror.copies import CopyFailed, VerifiedCopy, window_bytes
 from hactl.volume.storage.mirror.copy_turns import CopyTurns
+from hactl.volume.storage.mirror.fill import Fill
 from hactl.volume.storage.mirror.rescue import Rescue
 from nodewatch._host import NOTICE
 
@@ -53,8 +54,13 @@ class LegReturns:
     _miscopied: set[str] = field(default_factory=set)
     _finding: dict[str, Future[UsedBlocks]] = field(default_factory=dict)
     """The used blocks, by the blank leg that waits for them. md has kept the mark of every write since the request."""
-    _sparse: set[str] = field(default_factory=set)
-    """The blank legs for which only the used blocks are marked, until they are attached."""
+    _fills: dict[str, Fill] = field(default_factory=dict)
+    """Each stays until its leg is attached."""
+
+    @property
+    def filling(self) -> set[str]:
+        """The legs that get writes without being attached. Any thread may ask."""
+        return {wwid for wwid, fill in self._fills.copy().items() if fill.is_writing}
 
     def step(self, label: Label) -> CopyProgress | None:
         """`label` is the committed one."""
@@ -64,7 +70,7 @@ class LegReturns:
         working = {wwid for wwid, condition in legs.items() if condition in (WORKING, SYNCED)}
         device.copier.keep_marks(not members.legs(label) <= working & proven)
         self._finding = {wwid: used for wwid, used in self._finding.items() if wwid in members.having(label, BLANK)}
-        self._sparse &= members.having(label, BLANK, COPYING)
+        self._fills = {wwid: fill for wwid, fill in self._fills.items() if fill.is_writing or self._continues(fill)}
         self.queued = frozenset()
         self._clear_away(label, legs, copying)
         if working != legs.keys() or (copying and not self._copy):
@@ -88,7 +94,13 @@ class LegReturns:
             if skips_unused := bool(label.thin and device.skips_unused()):
                 self.update(lambda label: members.noted(label, unequal_from=1))
             device.grow(disks, label.data_bytes, skips_unused=skips_unused)
-        return self._copy.progress(now_s) if self._copy else None
+        fills = (fill for wwid, fill in self._fills.items() if wwid not in self.handle.failing)
+        return copy.progress(now_s) if (copy := self._copy or next(fills, None)) else None
+
+    def _continues(self, fill: Fill) -> bool:
+        label = self.handle.proposed
+        is_blank = fill.wwid in members.staying(label, BLANK)
+        return fill.is_valid(label) if is_blank else fill.is_done and fill.wwid in members.staying(label, COPYING)
 
     def _clear_away(self, label: Label, legs: Mapping[str, LegCondition], copying: set[str]) -> None:
         """A copy that this process has not followed from its start, or that has lost a target, cannot be verified. It
@@ -130,7 +142,9 @@ class LegReturns:
         missing = members.staying(label, STALE, COPYING, BLANK) - handle.failing - set(attached)
         self._awaited_seq = {wwid: seq for wwid, seq in self._awaited_seq.items() if wwid in missing}
         for wwid in self.delays.due(label, missing & handle.current, now_s):
-            if not self.copy_turns.take(self, now_s, for_copy=True):
+            if wwid in self.filling:
+                continue
+            if wwid not in self._fills and not self.copy_turns.take(self, now_s, for_copy=True):
                 self.queued = frozenset(() if self._copy else missing)
                 return
             self.unended_s.setdefault(wwid, now_s)
@@ -140,7 +154,7 @@ class LegReturns:
             if self.device.copier.may_start() and self._announce(wwid, members.of(label)[wwid].state):
                 self._attach(wwid)
                 return
-        if not (self._copy or self._awaited_seq):
+        if not (self._copy or self._awaited_seq or self._fills):
             self.copy_turns.end(self)
 
     def _announce(self, wwid: str, state: str) -> bool:
@@ -152,35 +166,44 @@ class LegReturns:
             return same and bool(self.delays.due(label, [wwid], ports.clock()))
 
         def copying(label: Label) -> Label:
-            if not is_due(label, state):
+            fill = self._fills.get(wwid) if state == BLANK else None
+            if not is_due(label, state) or (fill and not fill.is_valid(label)):
                 return label
-            return differences.returning(label, wwid, ports.unix_s(), skips_unused=wwid in self._sparse)
+            return differences.returning(label, wwid, ports.unix_s())
 
         if state != COPYING or wwid not in self._awaited_seq:
-            if state == BLANK and not self._mark_for_blank(wwid):
+            if state == BLANK and not self._prepare_blank(wwid):
                 return False
             self._awaited_seq[wwid] = self.update(copying).seq
         taken = handle.taken.get(wwid)
         return taken is not None and taken.label.seq >= self._awaited_seq[wwid] and is_due(handle.proposed, COPYING)
 
-    def _mark_for_blank(self, wwid: str) -> bool:
-        """Returns False until it is known which blocks the leg needs. If the pool cannot say that, it gets all."""
-        self._sparse.discard(wwid)
-        if (skips_unused := self.handle.proposed.thin and self.device.skips_unused()) is None:
+    def _prepare_blank(self, wwid: str) -> bool:
+        """Returns True once md has marked all that the leg lacks. Without a pool that names the used blocks, that is
+        everything. A fill waits for the copy to another leg, which restores the redundancy sooner."""
+        label = self.handle.proposed
+        if fill := self._fills.get(wwid):
+            if fill.is_done:
+                return True
+            if not self._copy:
+                sources = {source: self.disk(source) for source in differences.best_first(label)}
+                fill.step(sources, self.disk(wwid), label.copy_mb_s)
             return False
-        used = UsedBlocks()
+        if (skips_unused := label.thin and self.device.skips_unused()) is None:
+            return False
         if skips_unused:
             if wwid not in self._finding:
                 self._finding[wwid] = self.device.find_used()
-            if not self._finding[wwid].done():
+            if self._copy or not self._finding[wwid].done():
                 return False
             try:
                 used = self._finding.pop(wwid).result()
             except OSError as error:
-                _log.warning("volume=%s mirror: unused blocks are copied too: %s", self.handle.proposed.volume, error)
-        self.device.copier.mark(used)
-        if used.flags:
-            self._sparse.add(wwid)
+                _log.warning("volume=%s mirror: unused blocks are copied too: %s", label.volume, error)
+            else:
+                self._fills[wwid] = Fill(wwid, self.handle, self.device, self.update, used)
+                return False
+        self.device.copier.mark(ALL_CHUNKS)
         return True
 
     def _attach(self, wwid: str) -> None:
@@ -188,13 +211,14 @@ class LegReturns:
         now_s, disk = self.handle.ports.clock(), self.disk(wwid)
         others, self._copy = self._copy.targets if self._copy else {}, None
         del self._awaited_seq[wwid]
-        is_sparse, self._sparse = wwid in self._sparse, self._sparse - {wwid}
+        fill = self._fills.pop(wwid, None)
         self.delays.attached(wwid, now_s)
         self._copy = VerifiedCopy(
             device=self.device,
             rescue=self.rescue,
-            marks=self.device.copier.attach(wwid, disk, self.handle.proposed.annex.unverified, is_sparse),
+            marks=self.device.copier.attach(wwid, disk, self.handle.proposed.annex.unverified, fill is not None),
             targets={**others, wwid: disk},
             announce=lambda extents: self.update(lambda label: members.noted(label, unverified=extents)),
-            began_s=now_s,
+            began_s=fill.began_s if fill else now_s,
+            filled_bytes=fill.total_bytes if fill else 0,
         )

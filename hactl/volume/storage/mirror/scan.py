@@ -75,8 +75,7 @@ class Scan:
         self.done_bytes, self.left_bytes = self.done_bytes + length, max(self.left_bytes - length, 0)
         self._length = max(self._length // 2 & -BLOCK_BYTES, 1 << 20) if took_s > _WINDOW_S else self._length * 2
         (before, counted_s), self.requests = self.requests, (requests, ended_s)
-        has_clients = requests - before > _BUSY_REQUESTS_S * max(ended_s - counted_s, 1)
-        rests = RESTS_FOR_CLIENTS if has_clients else 0 if is_urgent else 1
+        rests = RESTS_FOR_CLIENTS if has_clients(requests - before, ended_s - counted_s) else 0 if is_urgent else 1
         self.next_s = max(self.next_s, ended_s + rests * took_s)
         self.left_s = _coarse((self.next_s - self.started_s) * self.left_bytes / max(self.done_bytes, 1))
 
@@ -85,6 +84,11 @@ class Scan:
         self.differing_bytes += len(offsets) * BLOCK_BYTES
         firsts = sorted(set(offsets) - {offset + BLOCK_BYTES for offset in offsets})
         self.differing_at = [*self.differing_at, *firsts][:NAMED_MAX]
+
+
+def has_clients(requests: int, seconds: float) -> bool:
+    """Returns whether clients would notice a pass, if the volume has sent so many requests to its legs."""
+    return requests > _BUSY_REQUESTS_S * max(seconds, 1)
 
 
 def _coarse(seconds: float) -> int:
