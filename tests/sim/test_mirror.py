@@ -16,6 +16,7 @@ from fs.mount.mirror._copier import Copier
 from fs.mount.mirror.model import CLEAR_S, may_start_copy
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import VerifiedCopy
+from hactl.volume.storage.mirror.fill import Fill
 from hactl.volume.storage.mirror.keeper import FAILED, MirrorKeeper
 from hactl.volume.storage.mirror.returns import LegReturns
 
@@ -27,7 +28,7 @@ from .mirror_model.reader import BadBlocks
 from .mirror_model.shield import Shield
 from .mirror_model.threads import STEP_S
 
-ANNOUNCE = LegReturns._announce
+ANNOUNCE, RECORD = LegReturns._announce, Fill._record
 GUARD, ASSEMBLE, GROW, COMMIT = MirrorKeeper.guard, Kernel.assemble, Kernel.grow, MirrorHandle.commit
 ATTACH, CLEAR_AWAY, KEEP_MARKS, RETURNING = (
     Copier.attach,
@@ -128,7 +129,9 @@ PLANTED = {
     "hung I/O not aborted": (Kernel, "abort", Kernel.nothing, "is not served"),
     "history ignored": (members, "lacks", lambda label, other: False, f"{LACKS}|without an order"),
     "files taken for free space": (BadBlocks, "unused", lambda blocks, offsets: set(offsets), "without an order"),
-    "used blocks not marked": (Copier, "mark", Kernel.nothing, LACKS),
+    "blank leg not marked": (Copier, "mark", Kernel.nothing, LACKS),
+    "gaps of a fill not marked": (Fill, "_record", lambda fill, offset, lacking: RECORD(fill, offset, 0), LACKS),
+    "fill continued after a restore": (members, "_unfilled", lambda label, wwids: label, LACKS),
     "no verification": (VerifiedCopy, "_verify", skip_verification, LACKS),
     "unverified windows forgotten": (Copier, "attach", lambda *arguments: ATTACH(*arguments[:3], ()), LACKS),
     "only prompt members seen": (MirrorHandle, "commit", commit_seeing_only_prompt_members, LACKS),
@@ -157,7 +160,9 @@ LIKELY_SEED = {
     "hung I/O not aborted": 78,
     "history ignored": 52,
     "files taken for free space": 8,
-    "used blocks not marked": 2,
+    "blank leg not marked": 58,
+    "gaps of a fill not marked": 38,
+    "fill continued after a restore": 14,
     "no verification": 276,
     "unverified windows forgotten": 915,
     "only prompt members seen": 196,
