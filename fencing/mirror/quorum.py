@@ -13,7 +13,7 @@ Rules:
       released, and the I/O of a late leg is aborted, only when a label without that leg is committed
       (`hactl/volume/storage/mirror/keeper.py`).
   Q4. A leg is proposed as complete only while it gets every write, and has all earlier ones on its medium.
-      The copied ones were read back from it (`hactl/volume/storage/mirror/copies.py`).
+      The copied ones were read back from it (`copies.py` and `fill.py` in `hactl/volume/storage/mirror`).
   Q5. One vote is added or removed at a time, and only after the label before it is committed. A replacement shares
       the vote of the member that it replaces, so that the loss of one host or array never costs half of the votes.
   Q6. Each proposal is made from the one before, and recorded for this boot first: a restarted hactld goes on from it.

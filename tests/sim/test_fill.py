@@ -82,11 +82,14 @@ def test_a_fill_continues_from_its_place(copied, event):
     assert [copied["fill"][chunk] for chunk in USED[:3]] == [1, 1, 1] and set(+copied["md"]) == {USED[0], LAST}
 
 
-def test_the_chunks_that_a_fill_leaves_to_md_stay_marked_through_a_move():
+def test_the_chunks_that_a_fill_leaves_to_md_stay_marked_when_the_kernel_stops_md():
     with filling(marks_expired=False) as world:
         while "b" not in world.owner().recorded.annex.filled:
             world.run(0.05)
-        world.strike(["move"])
+        owner = world.owner()
+        world.start(owner, owner.in_kernel, owner.kernel.stop)
+        world.run(0.1)
+        owner.crash()
         world.heal()
         assert world.arrays["b"].has(world.checker.acknowledged)
 

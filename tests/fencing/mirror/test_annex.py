@@ -19,6 +19,7 @@ from .test_members import mirror
 
 ANNEX = Annex(history=(Branch(1, "x"),), committed=1, data_unix_s={"a": 5}, faults={"b": LegFault(2, "slow", 7, True)})
 ANNEX = replace(ANNEX, unverified=((0, 9),), returned_unix_s={"b": 3}, differing_at=(8,), suspect=("b", ""))
+ANNEX = replace(ANNEX, filled={"b": 4096})
 PLAIN = mirror(a=COMPLETE, b=COMPLETE)
 LABEL = replace(PLAIN, annex=ANNEX)
 END = len(labels.encode(PLAIN).rstrip(b"\0"))
