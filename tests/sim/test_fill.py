@@ -84,7 +84,7 @@ def test_a_fill_continues_from_its_place(copied, event):
 
 def test_the_chunks_that_a_fill_leaves_to_md_stay_marked_when_the_kernel_stops_md():
     with filling(marks_expired=False) as world:
-        while "b" not in world.owner().recorded.annex.filled:
+        while not world.arrays["a"].label.annex.filled.get("b"):
             world.run(0.05)
         owner = world.owner()
         world.start(owner, owner.in_kernel, owner.kernel.stop)
