@@ -99,18 +99,23 @@ def test_a_replacement_and_a_comparison_cover_only_what_files_and_snapshots_use(
     def compare():
         assert "are identical" in n1.sh("hactl volume compare v2", timeout_s=300)
 
-    def replace():
-        n1.sh("systemd-run --collect --unit writing -d bash -c 'cd /srv/v2/export; '\"$1\" - during", SMALL_FILES)
-        print(n1.sh("hactl volume replace-lun v2 n2 n2:ubdd --force --yes", timeout_s=300))
+    def replace(disk):
+        print(n1.sh(f"hactl volume replace-lun v2 n2 n2:{disk} --force --yes", timeout_s=300))
         wait_until(lambda: not volume(lab)["problems"] and not volume(lab)["change"], "the replacement", every_s=1)
 
     assert 0.05 < shares(lab, compare)["n2:ubdc"][0] < 0.2, pool
     for node in ("n2", "n1"):  # md copies the chunks of recent writes itself, and a move clears their marks.
         n1.sh(f"hactl volume move v2 {node}", timeout_s=90)
-    replaced = shares(lab, replace)
+    replaced = shares(lab, lambda: replace("ubdd"))
     assert max(replaced["n2:ubdd"]) < 0.2 and replaced["n1:ubdc"][0] + replaced["n2:ubdc"][0] < 0.2
+    scramble(lab, "n2", 2)
+    n1.sh("systemd-run --collect --unit writing -d bash -c 'cd /srv/v2/export; '\"$1\" - during", SMALL_FILES)
+    replaced = shares(lab, lambda: replace("ubdc"))
+    # What is written meanwhile adds to the used blocks, and both hactld and md read it.
+    read, written = replaced["n1:ubdc"][0] + replaced["n2:ubdd"][0], replaced["n1:ubdc"][1]
+    assert replaced["n2:ubdc"][1] < 0.2 and read < 0.2 + written
     n1.sh("cd /srv/v2/export; " + SMALL_FILES, "last")
-    assert shares(lab, compare)["n2:ubdd"][0] < 0.2
+    assert shares(lab, compare)["n2:ubdc"][0] < 0.2
     sums = n1.sh(SUMS)
 
     n1.power.off()
