@@ -9,12 +9,14 @@ import sys
 import tarfile
 import time
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import click
 
 from hactl.cli.client import Exit, fail, harmless, progress
 from hactl.cli.show.history import Since
+from hactl.cli.volume.export_list import listing
 from hactl.doctor import _journal
 from hactl.errors import HaError
 from hactl.protocol.client import call
@@ -22,15 +24,17 @@ from hactl.protocol.status import GetStatus
 from hactl.storage_checks.relay import FACTS_S, JOURNALS, trial
 
 COMMANDS = {
+    "doctor.txt": "doctor",
     "status.txt": "status",
     "status.json": "status --json",
     "history.txt": "history",
     "history.json": "history --json",
     "keys.txt": "keys",
     "timing.txt": "timing",
-    "doctor.txt": "doctor",
 }
 COMMAND_S = 120.0
+_AT_ONCE = 2
+"""`doctor` mostly waits for the nodes, so the other commands run beside it."""
 
 
 @click.command()
@@ -49,19 +53,19 @@ def report(file: Path | None, since: float) -> None:
     if os.path.lexists(file):
         fail(f"{file} already exists; choose another name", Exit.USAGE)
     files, missing = _of_nodes(int(since / 1000))
-    for name, words in COMMANDS.items():
-        files[name], _ = _output(words)
+    progress("the status, the history, the keys and the findings of `doctor`")
+    with ThreadPoolExecutor(_AT_ONCE) as pool:
+        files |= zip(COMMANDS, pool.map(_output, COMMANDS.values()), strict=True)
     try:
         volumes = call(GetStatus()).volumes
     except HaError as error:
         volumes = ()
         missing.append(f"the exports are not included: {error}")
     for volume in volumes:
-        text, succeeded = _output(f"export list {volume.name}")
-        if succeeded:
-            files[f"{volume.name}.exports"] = text
-        else:
-            missing.append(f"the exports of {volume.name} are not included: {text.strip()}")
+        try:
+            files[f"{volume.name}.exports"] = f"{listing([volume])[1]}\n"
+        except ValueError as error:
+            missing.append(f"the exports of {volume.name} are not included: {error}")
     files["missing.txt"] = "".join(f"{line}\n" for line in missing)
     _write(file, files)
     for line in missing:
@@ -77,28 +81,28 @@ def _of_nodes(since_unix_s: int) -> tuple[dict[str, str], list[str]]:
     except HaError as error:
         files = {f"this-node/{name}": text for name, text in _journal.collect(since_unix_s).items()}
         return files, [f"the other nodes are not included: {error}"]
-    for node in nodes:
-        progress(f"the journals of {node.name}")
-        if node.votes_only:
-            missing.append(f"{node.name} is not included, because it only votes")
-            continue
+    missing += [f"{node.name} is not included, because it only votes" for node in nodes if node.votes_only]
+    names, since = [node.name for node in nodes if not node.votes_only], {"since": str(since_unix_s)}
+    progress(f"the journals of {', '.join(names)}")
+    with ThreadPoolExecutor(len(names)) as pool:
+        answers = {node: pool.submit(trial, "", node, JOURNALS, "", since, 2 * FACTS_S) for node in names}
+    for node, answer in answers.items():
         try:
-            found = trial("", node.name, JOURNALS, "", {"since": str(since_unix_s)}, 2 * FACTS_S)
-            files |= {f"{node.name}/{name}": str(found.get(name, "")) for name in (*_journal.JOURNALS, "hactl.toml")}
+            found = answer.result()
+            files |= {f"{node}/{name}": str(found.get(name, "")) for name in (*_journal.JOURNALS, "hactl.toml")}
         except HaError as error:
-            missing.append(f"{node.name} is not included ({error})")
+            missing.append(f"{node} is not included ({error})")
     return files, missing
 
 
-def _output(words: str) -> tuple[str, bool]:
-    """Returns the output, or the error message if there is none, and whether the command succeeded."""
-    progress(f"hactl {words}")
+def _output(words: str) -> str:
+    """Returns the output, or the error message if there is none."""
     argv = [sys.executable, "-P", "-m", "hactl.cli.main", *words.split()]
     try:
         done = subprocess.run(argv, capture_output=True, text=True, timeout=COMMAND_S, check=False)
     except subprocess.TimeoutExpired:
-        return f"`hactl {words}` did not finish within {COMMAND_S:g} s\n", False
-    return (done.stdout, True) if done.returncode == 0 else (done.stdout or done.stderr, False)
+        return f"`hactl {words}` did not finish within {COMMAND_S:g} s\n"
+    return done.stdout or done.stderr
 
 
 def _write(file: Path, files: Mapping[str, str]) -> None:

@@ -58,12 +58,16 @@ def export_list(volume: str | None, json_wanted: bool) -> None:
     Example: hactl export list v1
     """
     volumes = call(GetStatus()).volumes
+    render.show(*listing(volumes if volume is None else [named("volume", volume, volumes)]), json_wanted)
+
+
+def listing(volumes: Collection[VolumeStatus]) -> tuple[list[ExportRow], str]:
     rows, lines = [], []
-    for each in volumes if volume is None else [named("volume", volume, volumes)]:
+    for each in volumes:
         found = [_row(each, one) for one in syntax.table_of(each.clients, each.exports).exports]
         rows += found
         lines += [f"# volume {each.name} at {each.address}", *(row.line for row in found)]
-    render.show(rows, "\n".join(lines), json_wanted)
+    return rows, "\n".join(lines)
 
 
 def _row(volume: VolumeStatus, one: Export) -> ExportRow:

@@ -144,17 +144,18 @@ def test_a_report_has_no_secret_and_names_the_nodes_that_it_lacks(daemon, tmp_pa
     with monkeypatch.context() as patch:
         patch.setattr(subprocess, "run", lambda *args, **more: logged)
         files = _journal.collect(0, tmp_path / "hactl.toml")
-    monkeypatch.setattr(report, "_output", lambda words: (words, True))
+    monkeypatch.setattr(report, "_output", lambda words: words)
     daemon.update(status=ok(STATE), trial=ok(files))
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 0
     with tarfile.open(tmp_path / "r.tgz") as archive:
         assert archive.extractfile("hactl-report/n2/hactl.log").read() == b"first\nsecond [removed]\n"
-        assert archive.extractfile("hactl-report/v1.exports").read() == b"export list v1"
+        assert archive.extractfile("hactl-report/v1.exports").read().decode() == run("export", "list", "v1").stdout
+        assert archive.extractfile("hactl-report/status.json").read() == b"status --json"
     daemon["trial"] = {"ok": False, "kind": "NoAnswer", "error": "no answer"}
     assert "n2 is not included" in run("report", str(tmp_path / "other.tgz")).stderr
     assert run("report", str(tmp_path / "r.tgz")).exit_code == 2
-    monkeypatch.setattr(report, "_output", lambda words: ("no label", False))
-    assert "the exports of v1 are not included: no label" in run("report", str(tmp_path / "third.tgz")).stderr
+    daemon["status"] = ok({**STATE, "volumes": [{**VOLUME, "exports": ["/a *(no_such_option)"]}]})
+    assert "the exports of v1 are not included: " in run("report", str(tmp_path / "third.tgz")).stderr
     with tarfile.open(tmp_path / "third.tgz") as archive:
         assert "hactl-report/v1.exports" not in archive.getnames()
 
