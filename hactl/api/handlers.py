@@ -158,10 +158,9 @@ class Handlers:
         return rows
 
     async def _registrations(self, name: str, volume: LocalVolume) -> list[tuple[Lun, ReservationState]]:
-        on_disk = volume.runtime.executor.on_disk
         try:
             async with asyncio.timeout(KEYS_S):
-                return [(lun, await on_disk(lun.port.read)) for lun in await on_disk(volume.storage.disk.luns)]
+                return await volume.runtime.executor.on_disk(volume.storage.disk.registrations)
         except TimeoutError:
             what = f"{volume.storage.luns.describe()} did not answer within {KEYS_S:g} s"
             raise HaError(f"volume {name}: {what}; check its paths and its target") from None

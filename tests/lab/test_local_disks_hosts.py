@@ -178,7 +178,12 @@ def test_a_second_volume_comes_and_goes_beside_the_hosts_own_target(lab):
 def test_a_server_returns_after_a_new_cluster_key(lab):
     client, n1 = lab.hosts["c1"], lab.hosts["n1"]
     writer = WritingClient(client)
+    backup = lab.hosts[volumes(lab)["v1"]["next"]]
+    keys, sessions = "hactl keys v1 | grep -c 'the current key'", set(backup.sh("ls /sys/class/iscsi_session").split())
+    assert int(backup.sh(keys)) == 3
     n1.sh("hactl key rotate", timeout_s=120)
+    wait_until(lambda: sessions.isdisjoint(backup.sh("ls /sys/class/iscsi_session").split()), "new sessions")
+    wait_until(lambda: backup.sh(keys, check=False).strip() == "3", "the keys of the new devices")
     serve(lab, print)
     n1.sh("hactl volume move v1", timeout_s=90)
     serve(lab, print)

@@ -23,7 +23,7 @@ from fencing.devices.multipath import MultipathPort
 from fencing.errors import FencingError, LabelError, LabelProblem, LostRace, NotDelivered, SharedNexus
 from fencing.foreign import describe_key
 from fencing.label import COPIES, FoundLabel, Label, common_label
-from fencing.model import PROBE_EPOCH, Identity, Key
+from fencing.model import PROBE_EPOCH, Identity, Key, ReservationState
 from fencing.port import Lun
 from fencing.preflight.promises import StoragePromise, is_accepted
 from fencing.preflight.readiness import ReadinessProbe
@@ -90,6 +90,9 @@ class FencedDisk:
         if not self._opened:
             self._opened = self.find()
         return self._opened
+
+    def registrations(self) -> list[tuple[Lun, ReservationState]]:
+        return [(lun, lun.port.read()) for lun in self.luns()]
 
     def acquire(self) -> Sequence[StepTime]:
         """A new handle, its epoch durable before the disk gets it, and recorded for this boot. Returns what it did."""

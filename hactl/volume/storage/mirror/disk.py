@@ -25,7 +25,7 @@ from fencing.label import COPIES, Label, MemberState
 from fencing.mirror import members
 from fencing.mirror._lanes import Lanes
 from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, Restored, ask_majority, read_majority
-from fencing.model import Key
+from fencing.model import Key, ReservationState
 from fencing.port import Lun
 from fs.kernel.record import Room
 from fs.kernel.threads._pool import POOL, CallQueue
@@ -133,9 +133,19 @@ class MirroredDisk(FencedDisk):
         return self._luns[which]
 
     def _close_departed(self, label: Label) -> None:
-        for wwid, inode in list(self._luns):
-            if wwid not in label.wwids and self._lanes.idle(wwid):
+        """Also closes the former devices of the LUNs that have returned."""
+        opened = list(self._luns)
+        newest = dict(opened)
+        for wwid, inode in opened:
+            if (wwid not in label.wwids or inode != newest[wwid]) and self._lanes.idle(wwid):
                 self._luns.pop((wwid, inode)).close()
+
+    def registrations(self) -> list[tuple[Lun, ReservationState]]:
+        wwids = sorted(self.listed().keys() & (self.label or self.known()).wwids)
+        found, errors = self._ask(Lane.KEYS, wwids, lambda lun: (lun, lun.port.read()), lambda _: False)
+        for wwid in (wwid for wwid in wwids if wwid not in found):
+            raise errors.get(wwid, TimeoutError())
+        return [found[wwid] for wwid in wwids]
 
     def _fenced_disk(self, wwid: str) -> str:
         """Its device, which has that WWID now."""

@@ -131,3 +131,22 @@ def test_a_member_that_is_still_writing_the_label_causes_no_polling():
     assert keeper.activity is Activity.QUIET and keeper.awaits_a_label
     handle.answering = frozenset(others)
     assert keeper.activity is Activity.WAITING
+
+
+def test_the_keys_of_a_disk_that_has_returned_are_read_from_its_new_device_and_the_old_one_is_closed(disk, tmp_path):
+    opened, listed = [], {"naa.of-another-volume": tmp_path}
+
+    def open_device(devices):
+        opened.append(lun := Mock(wwid=min(devices)))
+        return (lun,)
+
+    disk.listed, disk.open, disk.known = lambda: listed, open_device, lambda: MIRROR
+    for name in ("sdb", "sdk"):
+        listed[MIRROR.wwids[0]] = device = tmp_path / name
+        device.touch()
+        assert disk.registrations() == [(opened[-1], opened[-1].port.read())]
+    disk._close_departed(MIRROR)
+    assert [lun.close.call_count for lun in opened] == [1, 0]
+    opened[1].port.read.side_effect = OSError(errno.EIO, "no path")
+    with pytest.raises(OSError, match="no path"):
+        disk.registrations()
