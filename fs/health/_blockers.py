@@ -19,13 +19,22 @@ _OWN_UNITS = ("hactld.service",)
 
 def collect() -> dict[str, list[str]]:
     """Maps each mounted volume to its blockers."""
-    mounts, found = _device.mounts(), {}
+    mounts, units_of, found = _device.mounts(), _units_by_process(), {}
     for name in sorted(path.name for path in RUN.glob("*")):
         if volume := mountinfo.at(mounts, str(SRV / name)) or mountinfo.at(mounts, str(SRV / name / "export")):
             units = {*Units(name).wanted(), *_OWN_UNITS}
-            blockers = [*_mounts(mounts, volume, units), *_processes(mounts, volume, units), *_kernel_users(volume)]
+            staying = [process for process, own in units_of.items() if not units & own]  # hactl stops the others.
+            blockers = [*_mounts(mounts, volume, units), *_processes(mounts, volume, staying), *_kernel_users(volume)]
             more = len(blockers) - LISTED_MAX
             found[name] = blockers[:LISTED_MAX] + ([f"{more} more"] if more > 0 else [])
+    return found
+
+
+def _units_by_process() -> dict[Path, set[str]]:
+    found = {}
+    for process in _device.programs(PROC):
+        with contextlib.suppress(OSError):  # the process has exited
+            found[process] = set(_text(process / "cgroup").replace("\n", "/").split("/"))
     return found
 
 
@@ -36,16 +45,13 @@ def _mounts(mounts: tuple[Mount, ...], volume: Mount, units: set[str]) -> Iterat
             yield f"the mount on {mount.path}"
 
 
-def _processes(mounts: tuple[Mount, ...], volume: Mount, units: set[str]) -> Iterator[str]:
-    """Skips the processes that hactl stops before it unmounts the volume."""
-    users = _device.users_of(volume.source, Path(volume.path), mounts=False)
+def _processes(mounts: tuple[Mount, ...], volume: Mount, processes: list[Path]) -> Iterator[str]:
+    users = _device.users_of(volume.source, Path(volume.path), mounts=False, among=processes)
     mount_point = mountinfo.covered(mounts, volume)
     namespaces = {(PROC / "self/ns/mnt").stat().st_ino}
-    for process in sorted(PROC.glob("[0-9]*"), key=lambda path: int(path.name)):
+    for process in processes:
         with contextlib.suppress(OSError):  # the process has exited
             program = _text(process / "comm").strip()
-            if units & set(_text(process / "cgroup").replace("\n", "/").split("/")):
-                continue
             if int(process.name) in users:
                 yield users[int(process.name)]
             elif mapped := _mapped_file(process, volume.device):

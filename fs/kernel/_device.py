@@ -11,7 +11,7 @@ import select
 import stat
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache
 from io import FileIO
 from pathlib import Path
@@ -158,13 +158,26 @@ def busy(volume: str, device: str, path: Path, last_seen: tuple[str, ...] = ()) 
     return Busy(volume, f"{device} is in use by {users or 'the kernel'}", "stop these processes" if users else kernel)
 
 
-def users_of(device: str, path: Path, *, mounts: bool = True) -> dict[int, str]:
+def programs(proc: Path = Path("/proc")) -> list[Path]:
+    """Returns the directories of all processes but the kernel's threads, of which each volume adds dozens."""
+    numbers = sorted(int(name) for name in os.listdir(proc) if name.isdecimal())
+    return [proc / str(number) for number in numbers if _has_program(f"{proc}/{number}/exe")]
+
+
+def _has_program(link: str) -> bool:
+    """Unlike a stat, this does not wait for the file system that has the program."""
+    with contextlib.suppress(OSError):
+        return bool(os.readlink(link))
+    return False
+
+
+def users_of(device: str, path: Path, *, mounts: bool = True, among: Iterable[Path] | None = None) -> dict[int, str]:
     """Every process with a file, directory or (if `mounts`) mount of the device: its number -> `command[pid] (why)`."""
     number = device_number(device)
     if number is None:
         return {}
     search, found = _Search(number, str(path)), {}
-    for process in Path("/proc").glob("[0-9]*"):
+    for process in programs() if among is None else among:
         with contextlib.suppress(OSError):  # it ended meanwhile
             if why := search.why_open(process) or (search.why_mounted(process) if mounts else ""):
                 found[int(process.name)] = f"{(process / 'comm').read_text().strip()}[{process.name}] ({why})"

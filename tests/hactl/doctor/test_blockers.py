@@ -34,11 +34,22 @@ def test_a_service_with_its_own_copy_of_the_export_tree_is_no_blocker(tmp_path, 
         for name, text in {"comm": program, "mountinfo": mounts, "cgroup": "", "maps": "", "ns/mnt": ""}.items():
             (tmp_path / pid / name).write_text(text)
     monkeypatch.setattr(_blockers, "PROC", tmp_path)
-    monkeypatch.setattr(_blockers._device, "users_of", lambda *_, mounts: {})
+    monkeypatch.setattr(_blockers._device, "users_of", lambda *_, **__: {})
     host = mountinfo.parse(HOST + tree)
-    assert [*_blockers._processes(host, host[1], set())] == [
+    assert [*_blockers._processes(host, host[1], [tmp_path / "7", tmp_path / "8"])] == [
         "app[8] (has it mounted on /data in its own mount namespace)"
     ]
+
+
+def test_the_threads_of_the_kernel_are_not_searched(tmp_path, monkeypatch) -> None:
+    for pid in ("2", "10", "9"):
+        (tmp_path / pid).mkdir()
+        (tmp_path / pid / "cgroup").write_text("0::/system.slice/app.service\n")
+    for pid in ("10", "9"):
+        (tmp_path / pid / "exe").symlink_to("/opt/app (deleted)")
+    monkeypatch.setattr(_blockers, "PROC", tmp_path)
+    found = _blockers._units_by_process()
+    assert [process.name for process, units in found.items() if "app.service" in units] == ["9", "10"]
 
 
 def test_bind_mounts_and_mounts_below_the_volume_block_it() -> None:
