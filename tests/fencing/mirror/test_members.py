@@ -69,3 +69,11 @@ def test_a_mirror_becomes_a_plain_volume_and_a_mirror_again_one_vote_at_a_time(c
     label = members.planned(label, {"c": MirrorMember(9, BLANK), "x": MirrorMember(9, WITNESS)}, (), 4096)
     assert voters(carried_out(label, "ac")) == {"a"}
     assert voters(carried_out(label, "acx")) == {"a", "c", "x"}
+
+
+def test_the_progress_of_a_blank_leg_lasts_until_it_gets_a_state_or_leaves() -> None:
+    label = members.filled(members.filled(mirror(a=COMPLETE, b=BLANK, w=WITNESS), "b", 4096), "a", 1)
+    assert label.annex.filled == {"b": 4096} == members.changed(label, ["b"], seen=7).annex.filled
+    assert members.changed(label, ["a"], state=STALE).annex.filled == {"b": 4096}
+    others = {wwid: member for wwid, member in members.of(label).items() if wwid != "b"}
+    assert not members.forgetting(label, ["b"]).annex.filled and not members.with_members(label, others).annex.filled
