@@ -226,6 +226,23 @@ def test_a_client_reads_on_while_the_link_to_the_only_complete_leg_is_cut(lab):
     assert sorted(primary.sh("cat /sys/class/iscsi_session/*/recovery_tmo").split()) == ["0", "0", "10"]
 
 
+@pytest.mark.only("6.1_", "7.2_")
+def test_a_client_reads_on_if_the_near_disk_fails_just_as_the_link_to_the_far_one_is_cut(lab):
+    """The mirror witness stays reachable, so the floating IP stays open and an error would reach the client."""
+    (primary, backup), client = servers(lab), lab.hosts["c1"]
+    write_marked_file(primary)
+    wait_until(lambda: "(W)" in primary.sh("cat /proc/mdstat"), "the primary to prefer its own leg")
+    client.sh("stat /mnt/v1/marked", timeout_s=60)
+    primary.sh("sync; echo 1 >/proc/sys/vm/drop_caches")
+    backup.links["san"].cut()
+    inject("fail-disk", primary)
+    reader = client.command.start(["sh", "-c", "dd if=/mnt/v1/marked bs=64k iflag=direct | wc -c"])
+    wait_until(lambda: "FAILED" in primary.sh("cat /sys/class/iscsi_session/*/state"), "the connection to end")
+    backup.links["san"].heal()
+    assert int(reader.communicate(timeout=120)[0]) == 1 << 20
+    assert_legs_equal(lab)
+
+
 def test_the_lun_of_an_array_is_dropped_when_it_hangs_in_a_session_with_other_luns(tmp_path):
     """`slow_stamps_ms` puts a device of device-mapper below each LUN."""
     with served_lab("sickarray", write_topology(tmp_path, "mirror", "slow_stamps_ms = 1")) as lab:

@@ -44,10 +44,12 @@ class LegLayers:
         try:
             counters = [int(word) for word in read_text(f"{directory}/stat").split()]
             reads, writes = map(int, read_text(f"{directory}/inflight").split()) if counters[8] else (0, 0)
+            disks = [name for name in os.listdir(f"{directory}/slaves") if name.startswith("sd")]
         except OSError:  # It has been removed.
             return None
+        errors = sum(int(try_read_text(f"/sys/block/{disk}/device/ioerr_cnt") or "0", 16) for disk in disks)
         requests, sectors = counters[0] + counters[4], counters[2] + counters[6]
-        return LegIo((reads, writes), (counters[3], counters[7]), requests, sectors << 9)
+        return LegIo((reads, writes), (counters[3], counters[7]), requests, sectors << 9, errors)
 
     def count_io(self, wwid: str) -> None:
         """A tuning tool may switch the counters off, and the leg would then have no deadline."""

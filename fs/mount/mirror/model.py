@@ -49,6 +49,8 @@ class LegIo(NamedTuple):
     """The time that all completed requests have taken."""
     requests: int
     bytes: int
+    errors: int = 0
+    """How many commands to its SCSI disk have not succeeded, whoever sent them."""
 
     @property
     def busy(self) -> bool:

@@ -119,7 +119,7 @@ class Kernel:
 
     def io(self, wwids):
         legs = ((wwid, leg) for wwid, leg in self.attached.items() if wwid in wwids)
-        return {wwid: LegIo(tuple(leg.in_flight), tuple(leg.waited_ms), leg.requests, 0) for wwid, leg in legs}
+        return {wwid: LegIo((*leg.in_flight,), (*leg.waited_ms,), leg.requests, 0, leg.errors) for wwid, leg in legs}
 
     def probe(self, wwid):
         leg = self.attached[wwid]

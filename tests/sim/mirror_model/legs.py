@@ -29,6 +29,7 @@ class Leg:
     in_flight: list = field(default_factory=lambda: [0, 0])
     waited_ms: list = field(default_factory=lambda: [0, 0])
     requests: int = 0
+    errors: int = 0
     abort_s: float = math.inf
 
 
@@ -108,7 +109,9 @@ class Layers:
     def read(self, leg, chunk):
         """Returns the block, or None. Reads bypass the guard."""
         array = self.world.arrays[leg.wwid]
-        return array.chunks[chunk] if self.request(leg, READ) and chunk not in array.unreadable else None
+        is_read = self.request(leg, READ) and chunk not in array.unreadable
+        leg.errors += not is_read
+        return array.chunks[chunk] if is_read else None
 
     def write(self, legs, change):
         """Returns the legs that have taken the change. A guard holds a failed write until its leg is cut."""

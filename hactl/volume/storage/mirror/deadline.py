@@ -41,7 +41,8 @@ class _Interval(NamedTuple):
 
     @property
     def answered(self) -> bool:
-        return self.before.waited_ms != self.after.waited_ms or (self.before != self.after and not self.after.busy)
+        has_changed = self.before._replace(errors=self.after.errors) != self.after
+        return self.before.waited_ms != self.after.waited_ms or (has_changed and not self.after.busy)
 
 
 class _Pace(NamedTuple):
@@ -89,6 +90,15 @@ class LegDeadlines:
                 window.popleft()
         self._last, self._last_s = sample, now_s
         self.late = self._judge(complete, deadline_s) if self._is_suspicious(deadline_s) else {}
+
+    @property
+    def erring(self) -> set[str]:
+        """The legs that have just had an error while a read hangs at another one. That may be md's second attempt, and
+        md reports the first leg as failed only after it."""
+        windows = {wwid: window for wwid, window in self._windows.items() if window}
+        hanging = {wwid for wwid, window in windows.items() if window[-1].is_stuck(0)}
+        failed = (wwid for wwid, window in windows.items() if window[0].before.errors != window[-1].after.errors)
+        return {wwid for wwid in failed if hanging - {wwid}}
 
     def to_probe(self, deadline_s: float) -> set[str]:
         """Returns the idle legs that must show whether they work, because another one is about to be late."""

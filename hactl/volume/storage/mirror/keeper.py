@@ -179,7 +179,7 @@ class MirrorKeeper:
 
     def _hold_last_leg(self, working: set[str]) -> None:
         """Reads bypass the guard, so a client would get an error at once if the last good leg lost its connection."""
-        good = working - self.handle.refusing or working
+        good = working - self.handle.refusing - self._deadlines.erring or working
         self.hold_reads(good if len(good) == 1 else ())
 
     def _note_late(self, label: Label, working: Collection[str], now_s: float, *, at_once: bool) -> Label:

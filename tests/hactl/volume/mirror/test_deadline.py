@@ -60,3 +60,12 @@ def test_a_pause_of_this_host_is_not_held_against_a_leg():
     for now_s in (0, 0.2, 60, 60.2):
         deadlines.add(now_s, {"a": SSD(now_s), "b": HUNG(now_s)}, "ab", 5)
     assert not deadlines.late
+
+
+@pytest.mark.parametrize(("errors", "reads", "erring"), [(1, 1, {"a"}), (0, 1, set()), (1, 0, set())])
+def test_a_leg_is_distrusted_if_it_has_had_an_error_and_a_read_hangs_at_the_other(errors, reads, erring):
+    deadlines, quiet = LegDeadlines(), idle(0)
+    deadlines.add(0, {"a": quiet, "b": quiet}, "ab", 5)
+    for now_s in (0.2, 0.4):
+        deadlines.add(now_s, {"a": quiet._replace(errors=errors), "b": quiet._replace(in_flight=(reads, 0))}, "ab", 5)
+    assert deadlines.erring == erring
