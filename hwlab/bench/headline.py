@@ -21,7 +21,7 @@ STORAGE = {"local disks": (PRIMARY_DIES, LOCAL_MOVE), "a shared LUN": (FAILOVER,
 def measure(measurement: Measurement) -> None:
     with measurement.new_lab("headline") as lab:
         cluster = BenchCluster(lab, measurement)
-        THIS.add_mirror(cluster, "--snapshots")
+        THIS.add_mirror(cluster)
         for _ in range(measurement.runs):
             measure_pauses(cluster, THIS, "")
         cluster.hactl("config", "set", *VIRTUAL_TIMING)

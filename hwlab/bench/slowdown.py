@@ -14,7 +14,7 @@ def measure(measurement: Measurement) -> None:
     with measurement.new_lab("headline") as lab:
         cluster = BenchCluster(lab, measurement)
         for build in reversed(BUILDS):
-            build.add_mirror(cluster, "--snapshots")
+            build.add_mirror(cluster)
         for build in in_turns(measurement.runs):
             measure_pauses(cluster, build, build.suffix, MOVES)
 
