@@ -143,8 +143,8 @@ class MirroredDisk(FencedDisk):
     def registrations(self) -> list[tuple[Lun, ReservationState]]:
         wwids = sorted(self.listed().keys() & (self.label or self.known()).wwids)
         found, errors = self._ask(Lane.KEYS, wwids, lambda lun: (lun, lun.port.read()), lambda _: False)
-        for wwid in (wwid for wwid in wwids if wwid not in found):
-            raise errors.get(wwid, TimeoutError())
+        if lacking := [wwid for wwid in wwids if wwid not in found]:
+            raise errors.get(lacking[0], TimeoutError())
         return [found[wwid] for wwid in wwids]
 
     def _fenced_disk(self, wwid: str) -> str:
