@@ -62,9 +62,8 @@ def keys_of_volume(hactld: DaemonParts, read: Callable[[], object], handle: obje
     each: Any = object.__new__(LocalVolume)
     each.label = SimpleNamespace(epoch=2)
     each.runtime = SimpleNamespace(executor=SimpleNamespace(on_disk=on_disk))
-    each.storage = SimpleNamespace(
-        disk=SimpleNamespace(luns=lambda: [lun], handle=handle), luns=SimpleNamespace(describe=lambda: "/dev/sdq")
-    )
+    disk = SimpleNamespace(registrations=lambda: [(lun, lun.port.read())], handle=handle)
+    each.storage = SimpleNamespace(disk=disk, luns=SimpleNamespace(describe=lambda: "/dev/sdq"))
     hactld.node.volumes.seen["v1"] = each
     return answer(hactld, GetKeys(volume="v1"))
 

@@ -28,13 +28,13 @@ from hactl.volume.storage.mirror.scan import has_clients
 _WINDOWS_MAX, _EXTENTS_MAX, _REST_MAX_S = 10, 256, 10.0
 
 
-class Written(NamedTuple):
+class FilledWindow(NamedTuple):
     end: int
     digests: Mapping[Extent, int | None]
     flushed_s: float
 
 
-class Writing(NamedTuple):
+class WindowWrite(NamedTuple):
     end: int
     result: Future[dict[Extent, int | None]]
     began_s: float
@@ -61,8 +61,8 @@ class Fill:
     _next_s: float = 0.0
     _failed: tuple[int, float] = (-1, -math.inf)
     """Where the last write has failed, and when."""
-    _written: list[Written] = field(default_factory=list)
-    _writing: Writing | None = None
+    _written: list[FilledWindow] = field(default_factory=list)
+    _writing: WindowWrite | None = None
     _checking: tuple[int, Future[list[int]]] | None = None
 
     def __post_init__(self) -> None:
@@ -114,7 +114,7 @@ class Fill:
     def _write(self, sources: Mapping[str, str], disk: str, window: int, now_s: float) -> None:
         end = self._due.end_of(self._end, window, _EXTENTS_MAX)
         extents, requests = [*self._due.extents(self._end, end)], self._requests(sources)
-        self._writing = Writing(end, self.device.reader.copy([*sources.values()], disk, extents), now_s, requests)
+        self._writing = WindowWrite(end, self.device.reader.copy([*sources.values()], disk, extents), now_s, requests)
         self._next_s = now_s + sum(last - first for first, last in extents) / window
 
     def _requests(self, sources: Mapping[str, str]) -> int:
@@ -129,7 +129,7 @@ class Fill:
         if has_clients(self._requests(sources) - requests, took_s := now_s - began_s):
             self._next_s = max(self._next_s, now_s + min(took_s, _REST_MAX_S))
         try:
-            self._written.append(Written(end, result.result(), now_s))
+            self._written.append(FilledWindow(end, result.result(), now_s))
         except OSError:
             (before, _), self._failed = self._failed, (self._end, now_s)
             if before == self._end:
