@@ -50,7 +50,7 @@ class LegIo(NamedTuple):
     requests: int
     bytes: int
     errors: int = 0
-    """How many commands to its SCSI disk have not succeeded, whoever sent them."""
+    """How many commands to its SCSI disk have not succeeded, including those that bypass the leg."""
 
     @property
     def busy(self) -> bool:

@@ -87,7 +87,7 @@ class Scan:
 
 
 def has_clients(requests: int, seconds: float) -> bool:
-    """Returns whether clients would notice a pass, if the volume has sent so many requests to its legs."""
+    """Returns whether clients would notice a pass. `requests` counts what the volume has sent to its legs."""
     return requests > _BUSY_REQUESTS_S * max(seconds, 1)
 
 
