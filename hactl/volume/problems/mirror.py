@@ -16,6 +16,11 @@ from hactl.volume.problems import Checks, VolumeScene
 _IN_ORDER = (MemberState.COMPLETE, MemberState.WITNESS)
 _WITH_DATA = (MemberState.COMPLETE, MemberState.STALE)
 _OWNERS_SHOWN = 5
+_STEPS: Mapping[str, str] = {
+    MemberState.BLANK: "wait for its copy; if none begins, see `journalctl -u hactld` on the primary",
+    MemberState.COPYING: "wait for the copy",
+}
+"""By the state of a leg that answers."""
 _ACTIONS: Mapping[str, tuple[str, str]] = {
     LegAction.KEPT: ("it is still in use", "check that disk"),
     LegAction.RETRYING: ("it was dropped, and is tried again automatically", "check that disk"),
@@ -149,7 +154,8 @@ def members(scene: VolumeScene) -> Iterator[Problem]:
                 yield MIRROR_DEGRADED(text, planned=is_excused(scene), cause=cause)
             elif member_state(state) == MemberState.COMPLETE or not (is_single or wwid in sick):
                 copy = f" ({report.copy})" if report.copy and member_state(state) == MemberState.COPYING else ""
-                yield MIRROR_DEGRADED(f"leg {wwid} is {state}{copy}", planned=is_excused(scene), cause=cause)
+                text = f"leg {wwid} is {state}{copy}"
+                yield MIRROR_DEGRADED(text, _STEPS.get(state, ""), planned=is_excused(scene), cause=cause)
 
 
 def is_excused(scene: VolumeScene) -> bool:

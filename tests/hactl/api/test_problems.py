@@ -159,6 +159,16 @@ def test_a_leg_that_is_away_is_brought_back_before_unreadable_blocks_are_given_u
         assert step.startswith(start)
 
 
+@pytest.mark.parametrize(
+    ("state", "advice"),
+    [("blank", "wait for its copy"), ("copying", "wait for the copy"), ("blank, unreachable", "check that disk")],
+)
+def test_the_paths_to_a_new_leg_are_doubted_only_if_it_does_not_answer(state, advice):
+    legs = {A: "complete", B: "complete", W: "witness", "new": state}
+    [(code, _, step)] = found(typed_status(**SERVED | {"n1": node(volume("serving", mirror=legs))}))
+    assert code == "mirror-degraded" and step.startswith(advice)
+
+
 def test_the_absence_of_a_drained_node_is_planned_but_the_failure_of_another_is_not():
     drained = {drain_of(2): Directive(on=True)}
     state = mirrored(("complete", "stale, unreachable", "witness"), {"n2": gone()}, drained)
