@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -26,3 +28,13 @@ def host(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPat
 @pytest.fixture
 def spec() -> VolumeSpec:
     return VolumeSpec(name="nosuchvolume", device="/dev/null", fstype="ext4", address_cidr="10.77.1.50/24", clients=())
+
+
+@pytest.fixture
+def loop_device(tmp_path):
+    if os.geteuid() or not os.path.exists("/dev/loop-control"):
+        pytest.skip("it needs root and loop devices")
+    subprocess.run(["mkfs.ext4", "-q", tmp_path / "disk", "16M"], check=True, capture_output=True)
+    device = subprocess.check_output(["losetup", "--find", "--show", tmp_path / "disk"], text=True).strip()
+    yield device
+    subprocess.run(["losetup", "--detach", device], check=True)

@@ -1,5 +1,7 @@
 """The fill of a blank leg, on a simulated mirror whose pool has mapped nearly all chunks."""
 
+import itertools
+import logging
 import math
 from collections import Counter
 from contextlib import contextmanager, nullcontext
@@ -18,6 +20,7 @@ from .mirror_model.disks import CHUNK_BYTES, CHUNKS, FOREIGN
 from .mirror_model.md import Md
 from .mirror_model.node import USED
 from .mirror_model.reader import Reader
+from .mirror_model.threads import pause
 
 LAST = CHUNKS[-1]
 """md copies this chunk to every leg that is attached."""
@@ -112,11 +115,30 @@ def test_a_restore_that_no_label_shows_loses_no_chunk_of_a_fill(monkeypatch, wai
                 world.heal()
 
 
-def test_a_leg_that_takes_labels_but_no_data_is_dropped_for_its_write_errors():
-    with filling() as world:
+def test_a_leg_that_takes_labels_but_no_data_is_dropped_for_its_write_errors(caplog):
+    with caplog.at_level(logging.INFO, "hactl.volume.storage.mirror.fill"), filling() as world:
         world.arrays["b"].sickness, world.arrays["b"].sick_until_s = "failing", math.inf
         world.run(12)
         assert world.owner().keeper.troubles()["b"].reason == "write errors"
+    assert "md copies the rest to b" in caplog.text and "a write has failed twice" in caplog.text
+
+
+@pytest.mark.parametrize("requests_per_step", [0, 1000])
+def test_a_fill_rests_as_long_as_it_has_worked_only_while_clients_are_busy(monkeypatch, requests_per_step):
+    requests, write, began = itertools.count(step=requests_per_step), Reader._write, []
+
+    def slowly(reader, *arguments):
+        began.append(start_s := reader.world.now_s)
+        while reader.world.now_s < start_s + 2:
+            pause()
+        write(reader, *arguments)
+
+    monkeypatch.setattr(Fill, "_requests", lambda *_: next(requests))
+    monkeypatch.setattr(Reader, "_write", slowly)
+    with filling() as world:
+        world.run(15)
+    gaps = [later - earlier for earlier, later in itertools.pairwise(began)]
+    assert len(gaps) >= 2 and {gap >= 4 for gap in gaps} == {requests_per_step > 0}
 
 
 def test_a_source_that_was_changed_while_it_was_away_is_compared_after_the_fill():

@@ -79,16 +79,6 @@ def test_a_backup_node_has_the_mount_point_before_its_root_disk_can_be_full(spec
         assert files.path.is_dir()
 
 
-@pytest.fixture
-def loop_device(tmp_path):
-    if os.geteuid() or not os.path.exists("/dev/loop-control"):
-        pytest.skip("it needs root and loop devices")
-    subprocess.run(["mkfs.ext4", "-q", tmp_path / "disk", "16M"], check=True, capture_output=True)
-    device = subprocess.check_output(["losetup", "--find", "--show", tmp_path / "disk"], text=True).strip()
-    yield device
-    subprocess.run(["losetup", "--detach", device], check=True)
-
-
 @pytest.mark.parametrize(
     ("tuning", "mode"),
     [

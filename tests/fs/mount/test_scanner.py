@@ -2,11 +2,13 @@
 
 import os
 import threading
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from fs.mount.mirror._reader import LegReader, Scanner
+from fs.shared._libc import Descriptor
 
 WHOLE = [(0, 2 << 20)]
 OLD = os.urandom(4096) * 513
@@ -50,3 +52,14 @@ def test_equal_disks_are_read_once_and_at_the_same_time(legs, monkeypatch):
     monkeypatch.setattr(Scanner, "_read", together)
     assert reader.compare([str(source)], str(target), WHOLE, {}).result() == []
     assert len(reads) == len(set(reads)) == 4
+
+
+def test_a_disk_that_another_job_has_claimed_is_not_filled(legs, loop_device):
+    reader, source, _ = legs
+    with Descriptor(os.open(loop_device, os.O_RDONLY | os.O_EXCL)) as claim:
+        before = os.pread(claim, len(OLD), 0)
+        with pytest.raises(OSError, match="busy"):
+            reader.copy([str(source)], loop_device, WHOLE).result()
+        assert os.pread(claim, len(OLD), 0) == before
+    reader.copy([str(source)], loop_device, WHOLE).result()
+    assert Path(loop_device).read_bytes()[4096 : len(OLD)] == OLD[4096:]

@@ -9,6 +9,7 @@ undoes the write is therefore noticed, either by that reading or by the label.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -24,6 +25,9 @@ from fs.mount.mirror.used import UsedBlocks
 from hactl.volume.storage.mirror import differences
 from hactl.volume.storage.mirror.copies import window_bytes
 from hactl.volume.storage.mirror.scan import has_clients
+from nodewatch._host import NOTICE
+
+_log = logging.getLogger(__name__)
 
 _WINDOWS_MAX, _EXTENTS_MAX, _REST_MAX_S = 10, 256, 10.0
 
@@ -130,16 +134,16 @@ class Fill:
             self._next_s = max(self._next_s, now_s + min(took_s, _REST_MAX_S))
         try:
             self._written.append(FilledWindow(end, result.result(), now_s))
-        except OSError:
+        except OSError as error:
             (before, _), self._failed = self._failed, (self._end, now_s)
             if before == self._end:
-                self._give_up()
+                self._give_up(f"a write has failed twice: {error}")
 
     def _verify(self, sources: Mapping[str, str], disk: str, proven_s: float) -> None:
         if self._checking and self._checking[1].done():
             (count, result), self._checking = self._checking, None
             if result.result():
-                self._give_up()
+                self._give_up("it differs from what was written to it")
                 return
             unread = (at for each in self._written[:count] for at, digest in each.digests.items() if digest is None)
             self._record(self._written[count - 1].end, self._due.bitmap.covering(unread))
@@ -149,8 +153,10 @@ class Fill:
             result = self.device.reader.compare([*sources.values()], disk, sorted(digests), digests)
             self._checking = len(proven), result
 
-    def _give_up(self) -> None:
+    def _give_up(self, reason: str) -> None:
         """Leaves the rest to md. The keeper then judges the disk, as in any other copy."""
+        line = "volume=%s mirror: md copies the rest to %s, which reads the source twice, because %s"
+        _log.log(NOTICE, line, self._first.volume, self.wwid, reason)
         self._written, self._checking, bitmap = [], None, self._due.bitmap
         self._record(bitmap.size, self._due.chunks & bitmap.beyond(self._filled))
 
