@@ -6,6 +6,7 @@ import traceback
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import date
+from functools import partial
 from pathlib import Path
 
 from hwlab.bench import headline, page, slowdown, snapshots, throughput
@@ -27,7 +28,8 @@ class BenchPart:
 PARTS = {
     "headline": BenchPart(measure=headline.measure, table=headline.table),
     "slowdown": BenchPart(measure=slowdown.measure, table=slowdown.table),
-    "drbd": BenchPart(measure=rates.measure, table=rates.table),
+    "drbd": BenchPart(measure=partial(rates.measure, (rates.COUNTED, rates.DELAYED)), table=rates.table),
+    "drbd-6.1": BenchPart(measure=partial(rates.measure, (rates.OLDEST,)), table=rates.table),
     "site": BenchPart(measure=cycles.measure, table=results.table),
     "volumes": BenchPart(measure=many_volumes.measure_failovers, table=many_volumes.failover_table),
     "many-local": BenchPart(measure=many_volumes.measure_idle, table=many_volumes.idle_table),

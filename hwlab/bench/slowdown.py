@@ -14,7 +14,9 @@ def measure(measurement: Measurement) -> None:
     with measurement.new_lab("headline") as lab:
         cluster = BenchCluster(lab, measurement)
         for build in reversed(BUILDS):
-            build.add_mirror(cluster)
+            build.add_mirror(cluster, "--snapshots")
+            cluster.settled()
+            cluster.hactl("volume", "snapshot", "protect", build.mirror, "--days", "7")  # Both builds can read that.
         for build in in_turns(measurement.runs):
             measure_pauses(cluster, build, build.suffix, MOVES)
 

@@ -25,7 +25,7 @@ def table(pauses: BenchRecord, writes: BenchRecord) -> list[str]:
         ours, base = pauses.of(our_row), pauses.of(peer_row)
         rows.append((title, _seconds(ours), f"Pacemaker: {_seconds(base)}", ratio(ours, base)))
     for load in ("append", "append16", "overwrite", "unpack", "stream"):
-        own, plain = rates.pair(writes, rates.SETTINGS[0], rates.WITH, THIS, load)
+        own, plain = rates.pair(writes, rates.COUNTED, rates.WITH, THIS, load)
         rows.append((rates.LOADS[load], f"{median(own):.0f}", f"DRBD: {median(plain):.0f}", rates.ratios(own, plain)))
     head = ["| Median | hactl | Base | hactl divided by the base |", "|---" * 4 + "|"]
     return [*head, *(f"| {' | '.join(row)} |" for row in rows)]

@@ -18,13 +18,13 @@ class MirrorBuild:
     mirror: str
     disk: str
 
-    def add_mirror(self, cluster: BenchCluster) -> None:
+    def add_mirror(self, cluster: BenchCluster, *options: str) -> None:
         cluster.serve_only([])
         cluster.install(self.release)
         *servers, third = cluster.nodes
         legs = [f"{node.name}:{self.disk}" for node in servers]
         network = str(cluster.lab.topology.networks[SAN])
-        cluster.add_volume(self.mirror, [], *legs, "--witness", third.name, "--storage-network", network)
+        cluster.add_volume(self.mirror, [], *legs, "--witness", third.name, "--storage-network", network, *options)
 
 
 def _released(version: str) -> MirrorBuild:

@@ -1,4 +1,4 @@
-"""The part `drbd`: everyday loads on a mirror on local disks, in turns with a plain NFS server on DRBD.
+"""The parts `drbd` and `drbd-6.1`: everyday loads on a mirror on local disks, in turns with a plain NFS server on DRBD.
 
 A volume with snapshots is compared with DRBD below an LVM thin pool. Both get a snapshot before each turn.
 """
@@ -63,13 +63,16 @@ class Setting:
         return f"{self.title} {kind}{build.suffix}: {server}"
 
 
-SETTINGS = (Setting(kernel="6.12"), Setting(kernel="6.1"), Setting(kernel="6.12", is_delayed=True))
-COUNTED = SETTINGS[0]
+SETTINGS = COUNTED, DELAYED, OLDEST = (
+    Setting(kernel="6.12"),
+    Setting(kernel="6.12", is_delayed=True),
+    Setting(kernel="6.1"),
+)
 _AFTER_FAILOVER = "hactl after a failover"
 
 
-def measure(measurement: Measurement) -> None:
-    for setting in SETTINGS:
+def measure(settings: Iterable[Setting], measurement: Measurement) -> None:
+    for setting in settings:
         with measurement.new_lab("ratesdelay" if setting.is_delayed else "rates", [setting.kernel]) as lab:
             contest = Contest(measurement, BenchCluster(lab, measurement, PREVIOUS.release), setting)
             for build in (PREVIOUS, THIS):
@@ -242,6 +245,8 @@ def table(record: BenchRecord) -> list[str]:
 
 def _count_table(record: BenchRecord, servers: tuple[str, ...]) -> list[str]:
     rows = [row for kind in reversed(KINDS) for server in servers if (row := _counted(server, kind)) in record.values]
-    columns = [*record.values[rows[0]]] if rows else []
+    if not rows:
+        return []
+    columns = [*record.values[rows[0]]]
     lines = [f"| For each append on {COUNTED.title} | {' | '.join(columns)} |", "|---" * (len(columns) + 1) + "|"]
     return lines + [f"| {row} | {' | '.join(f'{record.of(row, each)[0]:.1f}' for each in columns)} |" for row in rows]
