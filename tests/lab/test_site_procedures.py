@@ -110,3 +110,20 @@ def test_legs_on_luks_hide_the_data_and_return_after_a_crash_and_a_reboot(lab, t
     inject("reboot-and-wait", server(lab))
     assert_clean_status(lab)
     assert_all_there(client, writer.end()["acknowledged"])
+
+
+def test_a_cluster_moves_to_a_new_network_while_a_client_writes(lab):
+    """It comes last, because it changes the addresses of the lab. The disks are in the network that changes."""
+    client, first, printed = lab.hosts["c1"], lab.hosts["n1"], commands("networks.md", "Move to a new network")
+    remount = next(number for number, (host, _) in enumerate(printed) if host == client.name)
+    first.sh("hactl disk set-network 10.77.1.0/24", timeout_s=300)
+    assert_clean_status(lab)
+    writer = WritingClient(client)
+    follow(lab, [*printed[:remount], (first.name, "hactl disk set-network 10.77.3.0/24")])
+    acknowledged = writer.end()["acknowledged"]
+    follow(lab, printed[remount:])
+    assert "10.77.1." not in first.sh("hactl disk list && hactl status && hactl export list && hactl config show")
+    (primary := server(lab)).power.off()
+    client.sh("dd if=/dev/zero of=/mnt/v1/after count=1 conv=fsync", timeout_s=180)
+    assert server(lab) is not primary
+    assert_all_there(client, acknowledged)
