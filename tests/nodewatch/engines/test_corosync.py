@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-import select
 import subprocess
 from dataclasses import replace
+from multiprocessing import connection
 from pathlib import Path
 
 import pytest
@@ -166,7 +166,7 @@ class Rig:
 
     def wait(self) -> list[Arrival]:
         """What comes next; the engine's descriptor says when."""
-        ready, _, _ = select.select([self.engine.poll], [], [], 30)
+        ready = connection.wait([self.engine.poll], 30)
         assert ready, "nothing came"
         return self.engine.receive()
 

@@ -54,7 +54,8 @@ def main() -> None:
         while told != expected:  # what is between two states may be told too
             if not select.select([monitor], [], [], PATIENCE_S)[0]:
                 sys.exit(f"after {command!r} {expected} was not told, only {told}")
-            told = monitor.take()
+            if (told := monitor.take()) is None:
+                sys.exit(f"the monitor's process ended after {command!r}")
     monitor.close()
 
 

@@ -1,8 +1,8 @@
 """Node watch has the disks of served volumes read while hactld is silent."""
 
 import os
-import select
 from contextlib import closing
+from multiprocessing import connection
 
 import pytest
 
@@ -62,5 +62,5 @@ def test_a_device_that_hangs_delays_no_other_result(tmp_path):
     os.mkfifo(tmp_path / "hung")
     with closing(DiskReader(realtime=False)) as reader:
         reader.read((str(tmp_path / "hung"), str(tmp_path / "gone")))
-        assert select.select([reader], [], [], 60)[0]
+        assert connection.wait([reader], 60)
         assert reader.take() == (str(tmp_path / "gone"), False)
