@@ -119,7 +119,8 @@ def test_a_cluster_moves_to_a_new_network_while_a_client_writes(lab):
     first.sh("hactl disk set-network 10.77.1.0/24", timeout_s=300)
     assert_clean_status(lab)
     writer = WritingClient(client)
-    follow(lab, [*printed[:remount], (first.name, "hactl disk set-network 10.77.3.0/24")])
+    exports = next(number for number, (_, command) in enumerate(printed) if "export set" in command)
+    follow(lab, [*printed[:exports], (first.name, "hactl disk set-network 10.77.3.0/24"), *printed[exports:remount]])
     acknowledged = writer.end()["acknowledged"]
     follow(lab, printed[remount:])
     assert "10.77.1." not in first.sh("hactl disk list && hactl status && hactl export list && hactl config show")
