@@ -143,7 +143,7 @@ class Fill:
         if self._checking and self._checking[1].done():
             (count, result), self._checking = self._checking, None
             if result.result():
-                self._give_up("it differs from what was written to it")
+                self._give_up("that disk has not kept what was written to it")
                 return
             unread = (at for each in self._written[:count] for at, digest in each.digests.items() if digest is None)
             self._record(self._written[count - 1].end, self._due.bitmap.covering(unread))
@@ -155,7 +155,7 @@ class Fill:
 
     def _give_up(self, reason: str) -> None:
         """Leaves the rest to md. The keeper then judges the disk, as in any other copy."""
-        line = "volume=%s mirror: md copies the rest to %s, which reads the source twice, because %s"
+        line = "volume=%s mirror: md copies the rest to %s, because %s; this reads the source twice; see `hactl status`"
         _log.log(NOTICE, line, self._first.volume, self.wwid, reason)
         self._written, self._checking, bitmap = [], None, self._due.bitmap
         self._record(bitmap.size, self._due.chunks & bitmap.beyond(self._filled))
