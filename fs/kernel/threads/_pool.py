@@ -87,6 +87,15 @@ class ElasticPool(Executor):
 POOL = ElasticPool()
 
 
+@contextmanager
+def alongside(*calls: Callable[[], object]) -> Iterator[None]:
+    """Makes the calls during the block. They have ended afterwards, also if the block or one of them fails."""
+    with ExitStack() as ends:
+        for call in calls:
+            ends.callback(POOL.submit(call).result)
+        yield
+
+
 class CallQueue(Executor):
     """Runs its calls on the pool, one at a time and in order. It has no thread while it has no call."""
 

@@ -43,7 +43,7 @@ from fs.mount.mirror._reader import LegReader, in_background
 from fs.mount.mirror._scrub import cancel_scrub
 from fs.mount.mirror._shield import Shield
 from fs.mount.mirror._watch import DeviceWatch, connection_states
-from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo, leg_order
+from fs.mount.mirror.model import Bitmap, Extent, LegCondition, LegIo, leg_order, starts_avoided
 from fs.mount.mirror.used import UsedBlocks
 from fs.mount.thin._owners import LayeredOwners
 from fs.shared import _dm
@@ -94,7 +94,7 @@ class MirrorDevice:
         suspect: str | None = None,
         near: Collection[str] = (),
     ) -> None:
-        """From the complete legs, which the caller has fenced. A `suspect` leg is avoided from the first read on."""
+        """From the complete legs, which the caller has fenced. It reads the `near` ones, and no `suspect` one."""
         if self.assembled():
             return
         _udev.pause()
@@ -117,7 +117,8 @@ class MirrorDevice:
             array.put("raid_disks", slots)
             array.put("component_size", bitmap.size >> 10)
             for slot, wwid in enumerate(leg_order(legs, suspect=suspect, near=near, may_differ=bool(dirty))):
-                array.add(legs[wwid], slot, write_mostly=wwid == suspect)
+                is_avoided = starts_avoided(wwid, suspect=suspect, near=near, may_differ=bool(dirty))
+                array.add(legs[wwid], slot, write_mostly=is_avoided)
             array.put("resync_start", "none")
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 array.put("array_state", "active")

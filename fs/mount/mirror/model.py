@@ -91,6 +91,12 @@ def leg_order(wwids: Iterable[str], *, suspect: str | None, near: Collection[str
     return sorted(wwids, key=lambda wwid: (wwid == suspect, wwid in near and not may_differ, wwid))
 
 
+def starts_avoided(wwid: str, *, suspect: str | None, near: Collection[str], may_differ: bool) -> bool:
+    """Returns whether md reads other legs instead from the assembly on. Setting that later pauses the array's I/O, but
+    legs that may differ have to wait: see `leg_order`."""
+    return wwid == suspect or (bool(near) and wwid not in near and not may_differ)
+
+
 def may_start_copy(in_sync: Mapping[int, bool], *, resyncing: bool) -> bool:
     """`in_sync` has the occupied slots. Returns whether chunks may be marked, and a leg put into the first free slot.
 

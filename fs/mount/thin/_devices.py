@@ -24,6 +24,7 @@ from fs.kernel._io_stats import io_done
 from fs.kernel._tools import installed, load_modules, run
 from fs.kernel.host_settings import THIN_TIMEOUT
 from fs.kernel.record import BLOCK_BYTES
+from fs.kernel.threads._pool import alongside
 from fs.mount.mirror._bitmaps import read_direct, write_direct
 from fs.mount.thin.catalog import PoolState
 from fs.mount.thin.layout import Extent, PoolLayout, length
@@ -205,9 +206,14 @@ class PoolDevices:
             for part in ("meta", "data"):
                 _cut(self._prefix + part)
         self.drop_snapshots()
-        for part in reversed(_PARTS):
-            with Tolerated(errno.ENXIO):
-                retry_busy(partial(_dm.remove, self._prefix + part))
+        self._remove("volume")
+        self._remove("pool")
+        with alongside(partial(self._remove, "data")):  # Each removal waits for the kernel's RCU.
+            self._remove("meta")
+
+    def _remove(self, part: str) -> None:
+        with Tolerated(errno.ENXIO):
+            retry_busy(partial(_dm.remove, self._prefix + part))
 
 
 def _cut(name: str) -> None:

@@ -21,6 +21,7 @@ from fs.kernel._host_settings import HOST
 from fs.kernel._record import Record
 from fs.kernel.host_settings import THIN_TIMEOUT
 from fs.kernel.record import BLOCK_BYTES, COPIES, Room
+from fs.kernel.threads._pool import alongside
 from fs.mount import superblock
 from fs.mount.mirror._bitmaps import read_direct, write_direct
 from fs.mount.thin._devices import PoolDevices
@@ -125,16 +126,11 @@ class ThinPool:
         of the orders asks for that."""
         devices, layout = self.devices, self.catalog.layout
         needs_check = devices.settle_superblock(layout, writable=writable)
-        if writable:
-            self._record.write(self.catalog.encode())  # The copies or the legs may differ after a crash.
-            self._notes_record.write(self.notes.of(self.catalog).encode())
-            head = marker(layout).ljust(BLOCK_BYTES, b"\0")
-            if read_direct(devices.storage, 0, BLOCK_BYTES) != head:  # The former superblock must not stay usable.
-                write_direct(devices.storage, 0, head)
-        devices.load_metadata(layout, writable=writable)
-        if check or needs_check:
-            devices.run_tool("thin_check", *["--clear-needs-check-flag"] * writable)
-        devices.load_pool(layout, writable=writable)
+        with alongside(*[self._settle_records] * writable):  # Clients wait for both.
+            devices.load_metadata(layout, writable=writable)
+            if check or needs_check:
+                devices.run_tool("thin_check", *["--clear-needs-check-flag"] * writable)
+            devices.load_pool(layout, writable=writable)
         pending = self.catalog.pending(orders)
         self._restoring = [order.name for order in pending if order.verb == RESTORE]
         self.remove([order.name for order in pending if order.verb == REMOVE and order.name not in self._restoring])
@@ -142,6 +138,14 @@ class ThinPool:
             if (devices.state() or PoolState()).free_blocks < min(self.fillers[place], max(self.fillers) // 8):
                 self.drop_filler(place)
         return devices.load_volume(layout, self.catalog.live, writable=writable)
+
+    def _settle_records(self) -> None:
+        """Their copies, or the legs of a mirror, may differ after a crash."""
+        storage, head = self.devices.storage, marker(self.catalog.layout).ljust(BLOCK_BYTES, b"\0")
+        self._record.write(self.catalog.encode())
+        self._notes_record.write(self.notes.of(self.catalog).encode())
+        if read_direct(storage, 0, BLOCK_BYTES) != head:  # The former superblock must not stay usable.
+            write_direct(storage, 0, head)
 
     @property
     def restores(self) -> bool:

@@ -39,7 +39,7 @@ RunCall = Callable[[Callable[[], Any]], Awaitable[Any]]
 SHORTAGE_S = (DOUBT_MS - 500) / 1000
 """Just before the machine would call the disk silent."""
 SHORTAGE_RETRY_S = 0.1
-SEALED_REST_S = 0.5
+SEALED_REST_S = 1.0
 """How long the unmount of a sealed file system is put off. It only frees memory, and meanwhile the takeover needs the
 CPUs: this node may be the leader, or a virtual machine on the same host as the next primary."""
 GRACE_LOOK_S = 0.5

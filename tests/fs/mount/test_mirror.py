@@ -8,7 +8,16 @@ from types import SimpleNamespace
 import pytest
 
 from fs.mount.mirror import _array
-from fs.mount.mirror.model import BITMAP_BYTES, Bitmap, Marks, leg_order, may_start_copy, progress, ranges
+from fs.mount.mirror.model import (
+    BITMAP_BYTES,
+    Bitmap,
+    Marks,
+    leg_order,
+    may_start_copy,
+    progress,
+    ranges,
+    starts_avoided,
+)
 
 
 @pytest.mark.parametrize("size", [255 << 20, 1016 << 30, (1016 << 30) + 4096, 8 << 40, 500 << 40])
@@ -104,6 +113,15 @@ def test_the_first_write_waits_for_the_owner_if_a_leg_has_failed(
 ) -> None:
     assert admitted(tmp_path, monkeypatch, ("idle", "write-pending", "faulty,blocked")) == []
     assert (tmp_path / "array_state").read_text() == "write-pending\n"
+
+
+def test_the_far_leg_is_avoided_from_the_start_unless_the_legs_may_differ():
+    def avoided(near="a", suspect=None, may_differ=False):
+        return [leg for leg in "ab" if starts_avoided(leg, suspect=suspect, near=near, may_differ=may_differ)]
+
+    assert avoided() == ["b"]
+    assert avoided(may_differ=True) == avoided(near="") == avoided(near="ab") == []
+    assert avoided(near="b", suspect="a") == avoided(near="b", suspect="a", may_differ=True) == ["a"]
 
 
 def test_the_far_leg_comes_first_unless_the_legs_may_differ():

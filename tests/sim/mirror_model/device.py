@@ -1,7 +1,7 @@
 """Stands in for `fs/mount/mirror/_device.py` and `_growth.py`. Its `copier` is the shipped one."""
 
 from fs.mount.mirror._copier import Copier
-from fs.mount.mirror.model import LegCondition, LegIo, leg_order
+from fs.mount.mirror.model import LegCondition, LegIo, leg_order, starts_avoided
 from fs.mount.mirror.used import UsedBlocks
 
 from .disks import CHUNK_BYTES, CHUNKS, bitmap_for
@@ -35,7 +35,8 @@ class Kernel:
             for leg in legs:
                 array.area.write(leg, md.bitmap, dirty)
             for slot, wwid in enumerate(leg_order(disks, suspect=suspect, near=near, may_differ=bool(dirty))):
-                md.members[wwid] = Member(self.attached[wwid], slot, in_sync=True, write_mostly=wwid == suspect)
+                is_avoided = starts_avoided(wwid, suspect=suspect, near=near, may_differ=bool(dirty))
+                md.members[wwid] = Member(self.attached[wwid], slot, in_sync=True, write_mostly=is_avoided)
             md.is_running, md.bits = True, {chunk: 2 for chunk in CHUNKS if dirty >> chunk & 1}
             md.thread = self.world.start(self.node, self.node.in_kernel, md.run_copies)
             self.copier.held_until_s = self.world.now_s + HOLD_RESYNC_S

@@ -28,7 +28,7 @@ from fencing.mirror.quorum import Lane, MirrorHandle, MirrorPorts, Restored, ask
 from fencing.model import Key, ReservationState
 from fencing.port import Lun
 from fs.kernel.record import Room
-from fs.kernel.threads._pool import POOL, CallQueue
+from fs.kernel.threads._pool import POOL, CallQueue, alongside
 from fs.mount._file_system import FileSystem, MirrorDevice
 from fs.mount.mirror.model import CopyProgress
 from fs.shared.text import printable
@@ -292,11 +292,8 @@ class MirroredDisk(FencedDisk):
     def _outdate_snapshots(self) -> None:
         """Clients wait for this in a planned move, so the upper devices are removed at the same time."""
         if (keeper := self._keeper) and self.device.is_running():
-            removal = POOL.submit(self.device.withdraw)
-            try:
+            with alongside(self.device.withdraw):
                 keeper.outdate_snapshots()
-            finally:
-                removal.result()
 
     def forget(self, *, drained: bool = False) -> None:
         self._close_keeper()

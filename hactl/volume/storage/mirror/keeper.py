@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 WORKING, SYNCED, FAILED, CUT = LegCondition
 LABEL_HEARTBEAT_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
-FIRST_HEARTBEAT_S = 0.5
+FIRST_HEARTBEAT_S = 1.0
 """A new owner's second label exposes a leg that is restored to before the takeover. It waits for this long, because
 the assembly and the returning clients would have to wait for it."""
 RETRY_S = 1.0
@@ -115,8 +115,8 @@ class MirrorKeeper:
         if label is not self.handle.label:
             label = self.update(lambda label: label)
         disks = {wwid: self.disk(wwid) for wwid in members.having(label, COMPLETE)}
-        slots = len(members.legs(label))
-        self.device.assemble(disks, slots, label.data_bytes, differences.suspect_of(label), self.near(label))
+        slots, read = len(members.legs(label)), differences.legs_to_read(label, disks, self.near(label))
+        self.device.assemble(disks, slots, label.data_bytes, differences.suspect_of(label), read)
 
     def guard(self, *, heartbeat: bool = False) -> None:
         """`heartbeat` asks for a label now. LostRace: the handle has ended, and `abandon` is due."""

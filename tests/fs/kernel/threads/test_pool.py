@@ -10,7 +10,7 @@ import pytest
 
 from fs.kernel.threads import _pool
 from fs.kernel.threads._periodic import PeriodicJobs
-from fs.kernel.threads._pool import CallQueue, ElasticPool, namespaces_of, run_together
+from fs.kernel.threads._pool import CallQueue, ElasticPool, alongside, namespaces_of, run_together
 from fs.shared import _libc
 
 
@@ -115,3 +115,19 @@ def test_a_resting_job_runs_when_it_is_woken_and_a_failed_one_is_repeated():
     jobs.wake("job")
     assert steps.acquire(timeout=30)
     jobs.stop("job")
+
+
+def test_a_call_alongside_a_block_has_ended_afterwards_and_its_failure_is_raised():
+    began, left, ended = threading.Event(), threading.Event(), []
+
+    def call():
+        began.set()
+        assert left.wait(30)
+        ended.append(True)
+        raise OSError("the disk has failed")
+
+    with pytest.raises(OSError, match="the disk has failed"), alongside(call):
+        assert began.wait(30)
+        left.set()
+        raise ValueError
+    assert ended
