@@ -14,9 +14,10 @@ from hactl.config.local_disks import LocalDisk
 from hactl.errors import HaError, RequestRefused
 from hactl.feature import Feature
 from hactl.local_disks._backing import Backing
+from hactl.local_disks.paths import PATH_ACTIONS
 from hactl.local_disks.requests import CheckClosedSessions, ClaimDisk, ClaimedDisk, DiskRow, GetDisks
 from hactl.local_disks.service import LocalDisks
-from hactl.local_disks.watch import CHECK_DISKS_S, PATH_ACTIONS, LocalDiskWatch
+from hactl.local_disks.watch import CHECK_DISKS_S, LocalDiskWatch
 from hactl.protocol.handling import handler
 from hactl.protocol.phases import VolumePhase
 from hactl.storage_checks.relay import PreflightRelay

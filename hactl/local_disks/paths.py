@@ -8,6 +8,9 @@ from enum import StrEnum
 from fs.shared.decode import FromAnyRelease
 from hactl.config.local_disks import PORT
 
+TEST_PATHS, OPEN_PORT, CLOSE_PORT = PATH_ACTIONS = ("test-storage-paths", "open-storage-port", "close-storage-port")
+"""The arguments of these actions map nodes to addresses. Without any, a node tests the paths that it uses."""
+
 
 class PathCheck(StrEnum):
     LINK = "storage-link"

@@ -18,7 +18,7 @@ from hactl.background import in_pool
 from hactl.config.local_disks import PORT, LocalDisk
 from hactl.errors import RequestRefused
 from hactl.local_disks._devices import DeviceCheck
-from hactl.local_disks.paths import PortalFacts, judge_path
+from hactl.local_disks.paths import OPEN_PORT, TEST_PATHS, PortalFacts, judge_path
 from hactl.local_disks.plan import used_disks
 
 _log = logging.getLogger(__name__)
@@ -26,8 +26,6 @@ _log = logging.getLogger(__name__)
 CHECK_DISKS_S = 10.0
 LISTEN_S = 45.0
 """A test port closes after this time if the command that opened it was interrupted."""
-TEST_PATHS, OPEN_PORT, CLOSE_PORT = PATH_ACTIONS = ("test-storage-paths", "open-storage-port", "close-storage-port")
-"""The arguments of these actions map nodes to addresses. Without any, a node tests the paths that it uses."""
 
 Portal = tuple[str, str]
 """A node and the address on which it shares disks."""

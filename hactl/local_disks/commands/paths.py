@@ -13,8 +13,7 @@ from hactl.cli.options import warn
 from hactl.doctor.reach import Reach
 from hactl.doctor.rules import HostFinding, Weight
 from hactl.errors import HaError
-from hactl.local_disks.paths import PathCheck, PathFinding, PortalFacts, judge_path
-from hactl.local_disks.watch import CLOSE_PORT, OPEN_PORT, TEST_PATHS
+from hactl.local_disks.paths import CLOSE_PORT, OPEN_PORT, TEST_PATHS, PathCheck, PathFinding, PortalFacts, judge_path
 from hactl.storage_checks.relay import FACTS_S, trial
 
 

@@ -50,6 +50,11 @@ def test_commands_that_hactld_carries_out_do_not_import_the_code_that_uses_disks
     assert "hactl.cli.volume.change" in loaded and not (COSTLY - {"hactl.volume"}) & loaded
 
 
+def test_commands_for_the_legs_of_a_mirror_do_not_import_the_code_that_serves_a_volume():
+    loaded = imported_by("main.commands['volume'].commands['add-leg']")
+    assert "hactl.cli.volume.mirror" in loaded and not {"fs._service", "pyroute2"} & loaded
+
+
 @pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs lazy imports")
 def test_no_help_text_imports_what_its_command_needs() -> None:
     walk = "def walk(c): c.main(standalone_mode=False), [*map(walk, getattr(c, 'commands', {}).values())]"

@@ -15,9 +15,10 @@ from hactl.config.local_disks import LocalDisk
 from hactl.errors import CommandFailed, RequestRefused
 from hactl.local_disks import _devices, watch
 from hactl.local_disks.commands import local, paths
+from hactl.local_disks.paths import CLOSE_PORT, OPEN_PORT, TEST_PATHS
 from hactl.local_disks.plan import target_of
 from hactl.local_disks.requests import ClaimDisk, ClaimedDisk, GetDisks
-from hactl.local_disks.watch import CLOSE_PORT, OPEN_PORT, TEST_PATHS, LocalDiskWatch
+from hactl.local_disks.watch import LocalDiskWatch
 from tests.hactl.api.examples import unstarted_hactld
 
 ADDRESSES = {"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"}
