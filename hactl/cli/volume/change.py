@@ -265,7 +265,10 @@ def is_stopped(before: VolumeStatus) -> bool:
     """Only the leader's status shows a stop that the label does not record yet. Fails if the volume is neither stopped
     nor served."""
     if not before.is_served and before.state != VolumeState.STOPPED:
-        require_stopped(before.name, stop_state(before.name))
+        if not (state := stop_state(before.name)).stopped:
+            what = f"volume {before.name} is neither served nor stopped now"
+            fail(f"{what}: wait until `hactl status` shows it served, or stop it. Nothing was changed", Exit.REFUSED)
+        require_stopped(before.name, state)
     return not before.is_served
 
 

@@ -318,6 +318,13 @@ def test_a_stopped_volume_gets_its_new_address_alone_and_keeps_the_grace_that_cl
     assert refused.exit_code == 1 and "grace_s of 20: run `hactl volume start v1` first" in refused.output
 
 
+def test_a_volume_between_two_servers_is_not_changed(daemon):
+    answer(daemon, {**STATE, "volumes": [{**VOLUME, "state": "starting"}]})
+    daemon["stop-state"] = {"ok": True, "result": {"stopped": False}}
+    done = run("volume", "set", "v1", "--threads", "32")
+    assert done.exit_code == 1 and "neither served nor stopped now: wait until" in done.output
+
+
 def test_a_change_that_takes_a_move_needs_somebody_to_move_to(daemon: dict[str, Any]) -> None:
     alone = {**STATE, "volumes": [{**STATE["volumes"][0], "next": None, "ready": []}]}
     daemon["status"] = {"ok": True, "result": alone}
