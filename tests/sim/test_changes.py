@@ -122,3 +122,16 @@ def test_hactld_moves_a_volume_for_its_settings_although_all_daemons_restart(set
         cluster.run(10_000)
         assert cluster.label(cluster.unit).epoch == epoch + 1 and not cluster.reports(primary)[name].move_due
         assert not ordered_moves(primary.daemon.node.directives.known)
+
+
+@pytest.mark.parametrize("after_ms", range(0, 2000, 500))
+def test_clients_are_served_until_the_next_primary_has_the_new_settings(after_ms):
+    with scenario() as cluster:
+        primary, backups = cluster.serve()
+        cluster.run(after_ms)
+        wanted = to_json(ChangeSettings(volume="v1", threads=16))
+        cluster.call(primary, SetVolume(node=primary.name, change=wanted, then_move=True))
+        cluster.until(lambda: cluster.reports(primary)["v1"].phase != "serving")
+        prepared = [host for host in backups if cluster.reports(host)["v1"].threads == 16]
+        cluster.until(lambda: cluster.server("v1") in backups)
+        assert cluster.server("v1") in prepared

@@ -17,12 +17,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from fencing.errors import some
+from fencing.settings import ServingSettings
 from hactl.cluster.members import ClusterFacts
 from hactl.cluster.messages import OrderReport
 from hactl.cluster.placement.disk_orders import BEGIN_MS
 from hactl.config.directives import MAINTENANCE
 from hactl.config.local_disks import is_local, local_disks
 from hactl.config.storage_orders import SettingsOrder, StorageOrder, storage_of
+from hactl.protocol.codec import convert
 from hactl.protocol.phases import VolumePhase
 
 SCAN_MS = 15_000
@@ -104,6 +106,13 @@ def settings_step(order: SettingsOrder, volume: str, facts: ClusterFacts, backup
     if not primary or facts.reports_of(volume)[primary].phase not in (VolumePhase.SERVING, VolumePhase.RECLAIMING):
         return Await(why)
     return _move(why, order, volume, facts, [name for name in backups if name != primary])
+
+
+def has_read_settings(target: str, volume: str, facts: ClusterFacts) -> bool:
+    """A backup node reports new settings once it has prepared the volume with them, unless a scan finds them first."""
+    reports = facts.reports_of(volume)
+    own, wanted = (convert(ServingSettings, reports[node]) for node in (target, facts.holder(volume) or target))
+    return own == wanted
 
 
 def _report_of(primary: str, volume: str, facts: ClusterFacts) -> OrderReport | None:

@@ -41,7 +41,7 @@ SHORTAGE_S = (DOUBT_MS - 500) / 1000
 SHORTAGE_RETRY_S = 0.1
 SEALED_REST_S = 1.0
 """How long the unmount of a sealed file system is put off. It only frees memory, and meanwhile the takeover needs the
-CPUs: this node may be the leader, or a virtual machine on the same host as the next primary."""
+CPUs: this node may be the leader, a host of its disks, or a virtual machine on the same host as the next primary."""
 GRACE_LOOK_S = 0.5
 """How long WATCH_GRACE waits for the service's thread. Only a silent disk may make that step overdue."""
 _WRITING_STEPS = (VolumeStep.ACQUIRE, VolumeStep.MOUNT, VolumeStep.TRACK, VolumeStep.EXPORT)
