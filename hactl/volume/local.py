@@ -227,7 +227,7 @@ class LocalVolume:
         machine, label, handle = self.runtime.machine, self.label, self.storage.disk.handle
         if handle and handle.label and handle.label.epoch > label.epoch:
             label = handle.label  # The leader obeys the report with the newest epoch, so its settings must be as new.
-        idle = machine.phase is VolumePhase.STANDBY
+        idle, move_due = machine.phase is VolumePhase.STANDBY, self.node.is_move_due(label.volume_uuid, self.epoch)
         why = "" if self.served else self.failure()
         health, legs = self.monitor.health, self.storage.disk.mirror_report()
         fault, explanation = self._fault()
@@ -281,7 +281,8 @@ class LocalVolume:
             recurring=self.runtime.backoff.recurring(self.runtime.now_ms()) or health.recurring or "",
             copy=self.storage.disk.copy,
             patience_s=machine.patience_ms // 1000 if self.timeouts_due_s else None,
-            move_due=self.node.is_move_due(label.volume_uuid, self.epoch),
+            move_due=move_due,
+            preparing=move_due and idle and not self.runtime.executor.is_prepared,
             move_awaits=self.runtime.executor.departure.idle_wait.awaited,
             waiting=idle and self.waiting,
             link=self.monitor.links.report,

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from hactl.api.drivers.luns import PREPARE_MS, SETTLE_MS
 from hactl.config.storage_orders import ordered_moves
 from hactl.errors import HaError
 from hactl.protocol.changes import ChangeSettings, to_json
 from hactl.protocol.nodes import DrainNode
-from hactl.protocol.volumes import SetVolume
+from hactl.protocol.volumes import RescanDisks, SetVolume
 from hactl.snapshots.requests import ManageSnapshots
 
 from .kernel import NoSnapshots, SimVolumeService
+from .loop import pause
 from .outages import complaints
 from .scenario import scenario
 
@@ -124,14 +126,38 @@ def test_hactld_moves_a_volume_for_its_settings_although_all_daemons_restart(set
         assert not ordered_moves(primary.daemon.node.directives.known)
 
 
+@pytest.mark.parametrize("scans", [False, True])
 @pytest.mark.parametrize("after_ms", range(0, 2000, 500))
-def test_clients_are_served_until_the_next_primary_has_the_new_settings(after_ms):
+def test_clients_are_served_until_the_next_primary_has_prepared_the_new_settings(monkeypatch, after_ms, scans):
+    prepare, prepared = SimVolumeService.prepare, set()
+
+    def prepare_slowly(service):
+        if service.spec.threads == 16 and service._host not in prepared:
+            pause(service._host.world.current, 2900)
+            prepared.add(service._host)
+        prepare(service)
+
+    monkeypatch.setattr(SimVolumeService, "prepare", prepare_slowly)
     with scenario() as cluster:
         primary, backups = cluster.serve()
         cluster.run(after_ms)
         wanted = to_json(ChangeSettings(volume="v1", threads=16))
         cluster.call(primary, SetVolume(node=primary.name, change=wanted, then_move=True))
+        if scans:
+            cluster.call(primary, RescanDisks(volume="v1", after="volume set"))
         cluster.until(lambda: cluster.reports(primary)["v1"].phase != "serving")
-        prepared = [host for host in backups if cluster.reports(host)["v1"].threads == 16]
+        in_time = prepared.copy()
         cluster.until(lambda: cluster.server("v1") in backups)
-        assert cluster.server("v1") in prepared
+        assert cluster.server("v1") in in_time
+
+
+def test_an_earlier_change_of_settings_neither_hastens_nor_delays_the_move_for_the_next():
+    with scenario() as cluster:
+        cluster.serve()
+        for threads in range(9, 15):
+            primary, began_ms = cluster.server("v1"), cluster.world.now
+            wanted = to_json(ChangeSettings(volume="v1", threads=threads))
+            cluster.call(primary, SetVolume(node=primary.name, change=wanted, then_move=True))
+            cluster.until(lambda primary=primary: cluster.reports(primary)["v1"].phase != "serving")
+            assert SETTLE_MS <= cluster.world.now - began_ms < PREPARE_MS
+            cluster.run(3000)

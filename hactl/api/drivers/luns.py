@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -40,7 +41,7 @@ from hactl.volume.changes.next_step import (
     CloseOrder,
     EndOrder,
     MoveForChange,
-    has_read_settings,
+    has_prepared_settings,
     next_step,
     settings_step,
 )
@@ -50,9 +51,10 @@ _log = logging.getLogger(__name__)
 
 PASS_S = 0.5
 SETTLE_MS = 2000
-"""A move waits this long after its target became ready, because udev is still examining the new disks there."""
+"""A move waits this long after its target became ready, because udev is still examining the new disks there, or
+the recorder of a new service is still starting."""
 PREPARE_MS = 10_000
-"""A move for new settings waits at most this long until its target has them. Clients would wait for its preparation."""
+"""A move for new settings waits at most this long until its target has prepared them. Clients are served meanwhile."""
 MOVE_AGAIN_MS, MOVE_AGAIN_MAX_MS = 2000, 300_000
 
 
@@ -69,14 +71,16 @@ class ChangeDriver(Feature):
     _moves: dict[str, tuple[int, int]] = field(default_factory=dict)
     """How many moves this leader has ordered, and when it may order the next."""
     _movable_ms: dict[str, int] = field(default_factory=dict)
-    _preparing_ms: dict[str, int] = field(default_factory=dict)
+    _due_ms: dict[str, float] = field(default_factory=dict)
+    """When the move for new settings begins."""
 
     def __post_init__(self) -> None:
         self._job = Job(self.node.jobs, "changing the LUNs of volumes", self._advance, self._period_s)
 
     def _period_s(self) -> float | None:
+        """One more pass follows the last order, so that its times do not apply to the next one."""
         known = self.node.directives.known
-        return PASS_S if pending_orders(known) or ordered_moves(known) else None
+        return PASS_S if pending_orders(known) or ordered_moves(known) or self._moves or self._due_ms else None
 
     def on_directives(self) -> None:
         self._job.resume()
@@ -113,7 +117,7 @@ class ChangeDriver(Feature):
         node, orders = self.node, pending_orders(self.node.directives.known)
         settings = ordered_moves(node.directives.known)
         self._moves = {uuid: moves for uuid, moves in self._moves.items() if uuid in orders or uuid in settings}
-        self._preparing_ms = {uuid: since_ms for uuid, since_ms in self._preparing_ms.items() if uuid in settings}
+        self._due_ms = {uuid: due_ms for uuid, due_ms in self._due_ms.items() if uuid in settings}
         self._refusals = {uuid: refusal for uuid, refusal in self._refusals.items() if uuid in orders}
         news = [self._report(volume, volume.label.volume_uuid in orders) for volume in node.volumes.seen.values()]
         if any(news):
@@ -131,8 +135,9 @@ class ChangeDriver(Feature):
             if uuid in settings and plan is not None and knows_all_orders(plan, facts):
                 match settings_step(settings[uuid], name, facts, candidates(plan, name, facts)):
                     case MoveForChange(text=cause, target=target):
-                        since_ms = self._preparing_ms.setdefault(uuid, facts.now_ms)
-                        if has_read_settings(target, name, facts) or facts.now_ms - since_ms >= PREPARE_MS:
+                        wait_ms = SETTLE_MS if has_prepared_settings(target, name, facts) else PREPARE_MS
+                        self._due_ms[uuid] = min(facts.now_ms + wait_ms, self._due_ms.get(uuid, math.inf))
+                        if facts.now_ms >= self._due_ms[uuid]:
                             self._move(MoveVolume(volume=name, node=target, cause=cause), facts)
                     case None:
                         node.directives.learn({settings_of(uuid): replace(facts.orders[settings_of(uuid)], done=True)})

@@ -225,6 +225,8 @@ class VolumeReport(PlacementReport):
     """The first of the idle lock holders for which a planned move is waiting."""
     move_due: bool = False
     """Its label has settings that take effect only when a node next takes the volume."""
+    preparing: bool = False
+    """A move is due, and this backup node has not yet prepared the settings that it reports."""
     link: ClientLinkReport | None = None
     """None without a recent result."""
     idle: bool = False

@@ -108,11 +108,10 @@ def settings_step(order: SettingsOrder, volume: str, facts: ClusterFacts, backup
     return _move(why, order, volume, facts, [name for name in backups if name != primary])
 
 
-def has_read_settings(target: str, volume: str, facts: ClusterFacts) -> bool:
-    """A backup node reports new settings once it has prepared the volume with them, unless a scan finds them first."""
+def has_prepared_settings(target: str, volume: str, facts: ClusterFacts) -> bool:
     reports = facts.reports_of(volume)
     own, wanted = (convert(ServingSettings, reports[node]) for node in (target, facts.holder(volume) or target))
-    return own == wanted
+    return own == wanted and not reports[target].preparing
 
 
 def _report_of(primary: str, volume: str, facts: ClusterFacts) -> OrderReport | None:

@@ -32,6 +32,7 @@ class BlockingCalls:
         self._now_s = timeline.clock.monotonic_s
         self._make_service, self._settings = make_service, settings
         self._made_with: object = None
+        self._prepared_with: object = None
         self._service: VolumeService | None = None
         self._making = Lock()
         self._long_calls: set[asyncio.Future[Any]] = set()
@@ -98,6 +99,12 @@ class BlockingCalls:
     async def prepare(self) -> None:
         """What a take needs that takes neither the disk nor the right to serve."""
         await asyncio.get_running_loop().run_in_executor(self._service_thread, lambda: self._renewed().prepare())
+        self._prepared_with = self._made_with
+
+    @property
+    def is_prepared(self) -> bool:
+        """Whether `prepare` has succeeded with the newest settings that this node has read."""
+        return self._prepared_with == self._settings()
 
     def _renewed(self) -> VolumeService:
         """A service with the newest settings. Only while nothing of the volume is mounted here."""

@@ -85,7 +85,7 @@ class Readiness:
 async def _check_readiness(volume: LocalVolume) -> None:
     """Asks the disks and the kernel whether this node could take the volume now."""
     node, executor = volume.node, volume.runtime.executor
-    began_s, label, blocker = node.clock.monotonic_s(), None, None
+    began_s, known, blocker = node.clock.monotonic_s(), volume.label, None
     try:
         volume.awaits = _SILENT_DISK
         found = await executor.on_disk(volume.storage.disk.check)
@@ -94,6 +94,8 @@ async def _check_readiness(volume: LocalVolume) -> None:
             raise HaError(f"it was renamed to {found.volume}, and is not prepared under that name yet")
         if not volume.storage.fits(found):
             node.scan_due.set()
+        if not volume.runtime.machine.holding:
+            volume.relabel(found)
         volume.awaits = "preparing its export has not finished"
         if volume.readiness_blocker or not node.turns.busy:  # Starting volumes need the CPU more.
             preparing_s = node.clock.monotonic_s()
@@ -103,15 +105,12 @@ async def _check_readiness(volume: LocalVolume) -> None:
                 # The disk's answer would expire before the next check, so that readiness would flap.
                 began_s, volume.awaits = node.clock.monotonic_s(), _SILENT_DISK
                 await executor.on_disk(volume.storage.disk.check)
-        label = found
     except Exception as error:
         blocker = str(error) or None
         if blocker != volume.readiness_blocker:
             node.scan_due.set()  # The volume may have other LUNs now.
-    unready, known = volume.unready(), volume.label
+    unready = volume.unready()
     volume.readiness_blocker, volume.checked_s, volume.awaits = blocker, began_s, ""
     volume.note_waiting(False)
-    if label is not None and not volume.runtime.machine.holding:
-        volume.relabel(label)
     if volume.unready() != unready or not members.is_label_heartbeat(known, volume.label):
         node.changed()
