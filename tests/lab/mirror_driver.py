@@ -289,6 +289,18 @@ def stale_first_leg(folder: Path) -> dict[str, object]:
         rig.close()
 
 
+def far_leg_avoided(folder: Path) -> dict[str, object]:
+    """Returns how many legs md avoids directly after an assembly of equal legs."""
+    rig = Rig(folder, 128 * MIB, 128 * MIB)
+    try:
+        for disk in rig.disks.values():
+            write(disk, SMALL_BITMAP_AT, rig.small.encode(0))
+        rig.device.assemble(rig.disks, 2, rig.data_bytes, near={"a"})
+        return {"avoided": Path("/proc/mdstat").read_text().count("(W)"), "action": rig.action()}
+    finally:
+        rig.close()
+
+
 def torn_write(folder: Path) -> dict[str, object]:
     """A crash has left a write only on the first leg, which is the far one of the next owner."""
     rig, at, far = Rig(folder, 128 * MIB, 128 * MIB), 120 * MIB, {"a": True, "b": False}
@@ -672,7 +684,7 @@ def announced(folder):
 SCENARIOS = (
     announced, large, beyond_small, killed, stale_first_leg, torn_write, gained_cache, skipped_range, wrong_copy,
     bad_bitmap, third_leg, half_attached, kept_marks, compared, suspect_first, dirty_pages, lost_on_both,
-    frozen_marks, merged,
+    frozen_marks, merged, far_leg_avoided,
 )  # fmt: skip
 
 if __name__ == "__main__":

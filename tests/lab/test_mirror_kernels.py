@@ -38,6 +38,10 @@ def test_a_leg_is_not_read_before_it_has_been_copied(drive):
     assert drive("stale_first_leg") == {"returning": good, "new": good}
 
 
+def test_the_far_leg_is_not_read_from_the_assembly_on(drive):
+    assert drive("far_leg_avoided") == {"avoided": 1, "action": "idle"}
+
+
 def test_a_resynchronization_does_not_change_what_was_read(drive):
     assert drive("torn_write") == {"values": 1, "during_copy": True, "avoided": 1}
 
