@@ -117,8 +117,10 @@ class MirrorDevice:
             array.put("raid_disks", slots)
             array.put("component_size", bitmap.size >> 10)
             for slot, wwid in enumerate(leg_order(legs, suspect=suspect, near=near, may_differ=bool(dirty))):
-                is_avoided = starts_avoided(wwid, suspect=suspect, near=near, may_differ=bool(dirty))
-                array.add(legs[wwid], slot, write_mostly=is_avoided)
+                array.add(legs[wwid], slot)
+                # Until the array runs, giving a leg its slot clears this flag (`slot_store` in md.c).
+                if starts_avoided(wwid, suspect=suspect, near=near, may_differ=bool(dirty)):
+                    array.put(f"{array.member(wwid)}/state", "writemostly")
             array.put("resync_start", "none")
             for _ in range(2):  # with the module's start_ro, the first one starts it read-only
                 array.put("array_state", "active")
