@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 WORKING, SYNCED, FAILED, CUT = LegCondition
 LABEL_HEARTBEAT_S = 5.0
 """How often the label is written in any case: a member that was restored to an earlier state shows by it."""
-FIRST_HEARTBEAT_S = 1.0
+FIRST_HEARTBEAT_S = 0.5
 """A new owner's second label exposes a leg that is restored to before the takeover. It waits for this long, because
 the assembly and the returning clients would have to wait for it."""
 RETRY_S = 1.0
