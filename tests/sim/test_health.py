@@ -13,6 +13,7 @@ from fs.health.faults import ServiceFault
 from hactl.cluster.history.events import events_of
 from hactl.volume.runner import VolumeRuntime
 from hactl.volume.state_machine.machine import DOUBT_MS
+from hactl.volume.steps.executor import SEALED_REST_S
 from nodewatch.transport.streams import Inbox
 
 from . import kernel
@@ -179,7 +180,9 @@ def test_a_frozen_file_system_does_not_hold_up_a_planned_move(cluster: Cluster) 
     run(cluster, 3000)
     cluster.command("move", volume="v1", node="")
     run(cluster, 1000)
-    assert server(cluster) is not primary and not primary.kernel.mounts
+    assert server(cluster) is not primary
+    run(cluster, SEALED_REST_S * 1000)
+    assert not primary.kernel.mounts
 
 
 @pytest.mark.sim
