@@ -12,7 +12,7 @@ from fencing.mirror.quorum import Restored, read_majority
 from fs.mount.mirror.model import CLEAR_S
 from hactl.volume.storage.mirror import retries
 from hactl.volume.storage.mirror.copy_turns import TURN_S
-from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S, Activity, MirrorKeeper
+from hactl.volume.storage.mirror.keeper import LABEL_HEARTBEAT_S, SILENT_S, Activity, MirrorKeeper
 
 from .mirror import World
 from .mirror_model.cluster import simulated
@@ -114,6 +114,18 @@ def test_a_leg_waits_for_the_copy_of_another_mirror_but_only_for_one_turn(world,
         keeper.copy_turns.end("other")
     world.run(LABEL_HEARTBEAT_S + (3 if other_copy_ends else 8))
     assert complete(world) == {"a", "b"} and keeper.copy_turns.take("next", keeper.handle.ports.clock(), for_copy=True)
+
+
+@pytest.mark.parametrize("confirms", [True, False])
+def test_a_leg_that_waits_for_its_turn_blames_its_host_only_while_that_does_not_answer(world, monkeypatch, confirms):
+    keeper = world.owner().keeper
+    monkeypatch.setattr(keeper._returns, "writes_ended", lambda wwid: False)
+    world.down[None, "b"] = world.now_s + 2
+    run_until(world, lambda: keeper._returns.unended_s)
+    monkeypatch.setattr(keeper.copy_turns, "take", lambda *_, for_copy: False)
+    monkeypatch.setattr(keeper._returns, "writes_ended", lambda wwid: confirms)
+    world.run(SILENT_S + 2 * LABEL_HEARTBEAT_S)
+    assert complete(world) == {"a"} and ("does not confirm" in troubles(world).get("b", "")) is not confirms
 
 
 def test_a_flapping_connection_delays_the_leg_but_is_no_failure_of_its_disk(world):

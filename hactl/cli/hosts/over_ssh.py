@@ -162,13 +162,19 @@ def wait_until_complete(host: Remote) -> None:
 
 
 def wait(host: Remote, missing: Callable[[ClusterStatus], str], start_s: float = 0.0) -> float:
-    """Until nothing is `missing` from the status that the host gives. Its hactld may be starting."""
-    began, limit_s = time.monotonic(), READY_S
+    """Until nothing is `missing` from the status that the host gives. Its hactld may be starting.
+
+    Mirrors take turns at catching up, so the time limit begins again with each leg that becomes complete."""
+    began, limit_s, most_legs = time.monotonic(), READY_S, 0
     while True:
         try:
-            lacking = missing(GetStatus().parse_reply(json.loads(host.run(STATUS))))
+            state = GetStatus().parse_reply(json.loads(host.run(STATUS)))
         except (HaError, ValueError) as wrong:
-            lacking, limit_s = str(wrong), READY_S + min(time.monotonic() - began, start_s)
+            lacking, limit_s = str(wrong), max(limit_s, READY_S + min(time.monotonic() - began, start_s))
+        else:
+            lacking = missing(state)
+            if (legs := sum(len(volume.data_on) for volume in state.volumes)) > most_legs:
+                most_legs, limit_s = legs, READY_S + time.monotonic() - began
         waited_s = time.monotonic() - began
         if not lacking:
             return waited_s

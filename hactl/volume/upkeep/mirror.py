@@ -23,6 +23,9 @@ from hactl.volume.storage.mirror.disk import MirroredDisk
 from hactl.volume.storage.mirror.keeper import Activity, MirrorKeeper
 
 GUARDS_PER_REPAIR, GUARDS_PER_WINDOW = 5, 2
+GUARDS_PER_FIRST_WINDOW, WINDOW_PAUSE_GROWTH = 0.2, 1.2
+"""Even the smallest copy takes about eight steps, while the other mirrors wait for their turn. Its pauses therefore
+begin short, and grow."""
 POLLED_MAX, CPU_SHARE_MAX = 2, 0.5
 
 
@@ -41,6 +44,7 @@ class MirrorUpkeep:
         self._watched: object = None
         self._is_sampling = self._sample_has_begun = False
         self._is_heartbeat_due = self._is_idle = False
+        self._repair_intervals: float = GUARDS_PER_REPAIR
         disk.wake_keeper = self.wake_keeper
         if disk.records.held(disk.volume):  # This is also needed if the volume is only to be released.
             node.background.start(self._adopt())
@@ -129,14 +133,19 @@ class MirrorUpkeep:
                 self.wake_keeper()  # Earlier changes were not announced.
 
     async def _resync(self) -> None:
-        disk = self._disk
+        disk, was_copying = self._disk, self._disk.copy is not None
         with self._node.background.attempt(f"copying or comparing the mirror of volume {disk.volume}"):
             if keeper := disk.keeper_if_owned:
                 disk.copy = await self._executor.on_service(lambda _: disk.resync_legs(keeper))
-        # A copy waits for this job after each window.
-        await self._repeat_while_busy(self._repair, keeper, GUARDS_PER_WINDOW if disk.copy else GUARDS_PER_REPAIR)
+        if disk.copy is None:
+            self._repair_intervals = GUARDS_PER_REPAIR
+        elif was_copying:  # A copy waits for this job after each window.
+            self._repair_intervals = min(self._repair_intervals * WINDOW_PAUSE_GROWTH, GUARDS_PER_WINDOW)
+        else:
+            self._repair_intervals = GUARDS_PER_FIRST_WINDOW
+        await self._repeat_while_busy(self._repair, keeper, self._repair_intervals)
 
-    async def _repeat_while_busy(self, job: Job, keeper: MirrorKeeper | None, intervals: int) -> None:
+    async def _repeat_while_busy(self, job: Job, keeper: MirrorKeeper | None, intervals: float) -> None:
         """The pause also limits the rate at which events can start the job."""
         polled = self._node.polled_mirrors
         if keeper:

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +20,7 @@ import pytest
 from hactl.cli.hosts import over_ssh
 from hactl.cli.hosts.upgrade import obstacle, order
 from hactl.cluster.members import MemberFacts
+from hactl.errors import HaError
 from hactl.protocol.codec import decode, encode
 from hactl.protocol.status import ClusterStatus, MaintenanceStatus, WitnessStatus
 from tests.hactl.api.examples import status
@@ -93,6 +95,21 @@ def test_the_status_of_the_previous_release_is_understood(monkeypatch: pytest.Mo
     monkeypatch.setattr(over_ssh, "READY_S", 0)
     over_ssh.wait_until_complete(host)
     assert obstacle(decode(ClusterStatus, old), "n1") == ""
+
+
+@pytest.mark.parametrize(("copy_s", "given_up"), [(60, False), (100, True)])
+def test_the_wait_lasts_while_one_mirror_after_the_other_catches_up(monkeypatch, copy_s, given_up):
+    slept = []
+
+    def show(_):
+        legs = [("n1", "n2") if number < sum(slept) // copy_s else ("n1",) for number in range(10)]
+        volumes = (replace(WELL.volumes[0], data_on=each, needs=each if len(each) == 1 else ()) for each in legs)
+        return json.dumps(encode(replace(WELL, volumes=tuple(volumes))))
+
+    monkeypatch.setattr(over_ssh, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append))
+    monkeypatch.setattr(over_ssh, "POLL_S", 5)
+    with pytest.raises(HaError, match=r"after 90 s .* only complete leg") if given_up else nullcontext():
+        assert over_ssh.wait(SimpleNamespace(run=show), lambda state: obstacle(state, "n1")) == 10 * copy_s
 
 
 def with_standby(*names: str, drained: bool = True, **nodes: MemberFacts) -> ClusterStatus:

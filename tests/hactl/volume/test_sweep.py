@@ -315,3 +315,25 @@ def test_a_node_that_is_short_of_cpu_time_leaves_many_busy_mirrors_to_the_sweep(
         assert all(20 <= made.calls["guard"] + made.calls["heartbeat"] <= 40 for made in mirrors)
 
     play(story)
+
+
+def test_each_copy_begins_with_short_pauses_that_grow_to_the_usual_one(play, monkeypatch):
+    pauses = []
+
+    async def record_pause(upkeep, job, keeper, intervals):
+        if job is upkeep._repair:
+            pauses.append(intervals)
+
+    async def story(node):
+        made = node.add()
+        for copy in [Mock()] * 20 + [None, Mock()]:
+            made.disk.resync_legs = lambda keeper, copy=copy: copy
+            made.disk.wake_keeper()
+            await node.settle()
+
+    monkeypatch.setattr(mirror.MirrorUpkeep, "_repeat_while_busy", record_pause)
+    play(story)
+    idle = pauses.index(mirror.GUARDS_PER_REPAIR)
+    first, second = pauses[:idle], [pause for pause in pauses[idle:] if pause != mirror.GUARDS_PER_REPAIR]
+    assert sum(first[:8]) < 2 * mirror.GUARDS_PER_WINDOW and first[-1] == max(first) == mirror.GUARDS_PER_WINDOW
+    assert second[0] == first[0]

@@ -141,11 +141,14 @@ class LegReturns:
         handle, now_s = self.handle, self.handle.ports.clock()
         missing = members.staying(label, STALE, COPYING, BLANK) - handle.failing - set(attached)
         self._awaited_seq = {wwid: seq for wwid, seq in self._awaited_seq.items() if wwid in missing}
+        self.unended_s = {wwid: since_s for wwid, since_s in self.unended_s.items() if wwid in missing}
         for wwid in self.delays.due(label, missing & handle.current, now_s):
             if wwid in self.filling:
                 continue
             if wwid not in self._fills and not self.copy_turns.take(self, now_s, for_copy=True):
                 self.queued = frozenset(() if self._copy else missing)
+                if wwid in self.unended_s and self.writes_ended(wwid):  # The status would blame its host meanwhile.
+                    del self.unended_s[wwid]
                 return
             self.unended_s.setdefault(wwid, now_s)
             if not self.writes_ended(wwid):
