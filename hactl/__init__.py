@@ -1,3 +1,3 @@
 """hactl: the daemon, the recovery controller and the command line."""
 
-__version__ = "0.5.1.dev0"
+__version__ = "0.6.0.dev0"
