@@ -86,14 +86,23 @@ def test_a_volume_of_0_4_has_no_protection_and_stays_readable_for_0_5_0():
     assert (read.protect_days, read.format) == (label.UNPROTECTED, 12)
 
 
-def test_the_notes_of_a_snapshot_layer_open():
-    notes = decode_notes((STORED / "0.5.0/snapshot-notes.json").read_bytes())
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_the_notes_of_a_snapshot_layer_open(release):
+    notes = decode_notes((STORED / release / "snapshot-notes.json").read_bytes())
     assert (notes.holds, notes.read_unix_s, notes.discarded) == ({5: ("admin", "offsite")}, {5: 1798761600}, (3,))
     assert (notes.catalog_offset, notes.ballast_blocks, notes.damaged) == (65536, 128, False)
 
 
-def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kept():
-    directives = Directives(STORED / "0.5.0/var-lib-hactl", PromptFiles())
+def test_the_rate_of_change_and_the_entered_snapshots_are_kept():
+    notes = decode_notes((STORED / "0.6.0/snapshot-notes.json").read_bytes())
+    assert [(entry.unix_s, entry.blocks) for entry in notes.changes.entries] == [(1798754400, 10), (1798758000, 700)]
+    assert (notes.changes.refusals, notes.changes.open_blocks, notes.cushion_blocks) == ((1798759000,), 12, (16, 32))
+    assert [notes.may_be_entered(device) for device in (3, 4, 5)] == [True, False, True]
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kept(release):
+    directives = Directives(STORED / release / "var-lib-hactl", PromptFiles())
     restic, offsite = (BackupSettings.of(directives[backup_of("vu", kind)]) for kind in ("restic", "offsite"))
     assert (restic.destination("restic"), restic.forget) == ("sftp:backup@192.0.2.30:/v1", ["--keep-daily", "14"])
     assert (restic.variables["RESTIC_PASSWORD"], restic.ssh_key, restic.known_hosts) == ("secret", "key", "host key")
@@ -112,7 +121,8 @@ def test_the_settings_of_backups_and_notifications_and_what_was_reported_are_kep
 
 @pytest.mark.parametrize("path", sorted(STORED.glob("*/var-lib-hactl/directives.json")), ids=lambda at: at.parts[-3])
 def test_directives_are_passed_on_as_they_were_stored(path):
-    stored = json.loads(path.read_text())
+    files = (path, *path.parent.glob("secrets.json"))
+    stored = {subject: record for file in files for subject, record in json.loads(file.read_text()).items()}
     whole = {subject: {name: value for name, value in record.items() if value} for subject, record in stored.items()}
     assert {subject: each.record() for subject, each in Directives(path.parent, PromptFiles()).known.items()} == whole
 
