@@ -56,6 +56,15 @@ def obstacle(state: ClusterStatus, name: str) -> str:
     return "" if state.leader else "no leader"
 
 
+def lost_redundancy(state: ClusterStatus, before: ClusterStatus) -> str:
+    """The restart of a server's daemons drops its legs. Names a volume that has not got its leg back yet."""
+    legs = {volume.name: len(volume.data_on) for volume in before.volumes}
+    for volume in state.volumes:
+        if volume.wanted == Wanted.STARTED and len(volume.data_on) < min(legs.get(volume.name, 0), 2):
+            return f"the mirror of volume {volume.name} is not complete"
+    return ""
+
+
 def _is_in_place(node: MemberStatus) -> bool:
     """A drained node takes no volumes, so it only has to vote and to show that its release runs.
 

@@ -175,6 +175,16 @@ def test_all_nodes_are_upgraded_and_a_drained_one_is_not_resumed(daemon, host, t
     assert done.output.endswith("All nodes are ready or still drained (n3).\n")
 
 
+@pytest.mark.parametrize(("before", "code"), [(["n1", "n2"], 3), (["n1"], 0)])
+def test_an_upgrade_is_not_over_before_the_mirrors_are_as_complete_as_they_were(daemon, host, tmp_path, before, code):
+    [shown] = daemon["status"]["result"]["volumes"]
+    shown["data_on"] = before
+    host.install.side_effect = lambda package: shown.update(data_on=["n1"])
+    done = run("upgrade", build_package(tmp_path))
+    assert (done.exit_code, host.install.call_count) == (code, 3)
+    assert ("the mirror of volume v1 is not complete" in done.output) == bool(code)
+
+
 @pytest.mark.parametrize(
     ("package", "needed", "code", "said"),
     [
