@@ -40,7 +40,7 @@ try:
 except errors.LabelError as error:
     print(error.problem.name)
 """
-NEWER_LABEL = STORED / "0.6.0/label-f13.bin"
+NEWER_LABELS = [path for path in LABELS if path.parent == STORED / "0.6.0"]
 
 
 @pytest.fixture(scope="module")
@@ -67,15 +67,16 @@ def test_epochs_survive_downgrades_and_upgrades(old, tmp_path):
         assert records.floor("v1") == epoch + 1
 
 
-@pytest.mark.parametrize("path", [path for path in LABELS if path != NEWER_LABEL], ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", [path for path in LABELS if path not in NEWER_LABELS], ids=lambda path: path.stem)
 def test_a_label_that_this_release_rewrote_survives_a_downgrade_and_an_upgrade(old, path):
     ours = label.decode(path.read_bytes())
     theirs = previous_release.run(old, READ_LABEL, label.encode(ours).hex())
     assert label.decode(bytes.fromhex(theirs)) == ours
 
 
-def test_the_previous_release_refuses_a_label_with_a_feature_that_it_lacks(old):
-    rewritten = label.encode(label.decode(NEWER_LABEL.read_bytes()))
+@pytest.mark.parametrize("path", NEWER_LABELS, ids=lambda path: path.stem)
+def test_the_previous_release_refuses_a_label_with_a_feature_that_it_lacks(old, path):
+    rewritten = label.encode(label.decode(path.read_bytes()))
     assert previous_release.run(old, READ_LABEL, rewritten.hex()) == "NEWER_FORMAT"
 
 
