@@ -56,12 +56,12 @@ def obstacle(state: ClusterStatus, name: str) -> str:
     return "" if state.leader else "no leader"
 
 
-def lost_redundancy(state: ClusterStatus, before: ClusterStatus) -> str:
-    """The restart of a server's daemons drops its legs. Names a volume that has not got its leg back yet."""
-    legs = {volume.name: len(volume.data_on) for volume in before.volumes}
+def lagging_leg(state: ClusterStatus) -> str:
+    """The restart of a server's daemons drops its legs. Names one that has left its volume with a single copy."""
     for volume in state.volumes:
-        if volume.wanted == Wanted.STARTED and len(volume.data_on) < min(legs.get(volume.name, 0), 2):
-            return f"the mirror of volume {volume.name} is not complete"
+        for disk in volume.disks if volume.wanted == Wanted.STARTED and len(volume.data_on) < 2 else ():
+            if disk.node and disk.node not in volume.data_on and disk.state not in ("witness", "blank"):
+                return f"the leg of volume {volume.name} on {disk.node} has not caught up"
     return ""
 
 

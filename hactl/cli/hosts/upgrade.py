@@ -20,7 +20,7 @@ from hactl.cli.client import Exit, fail
 from hactl.cli.hosts.over_ssh import FROM_WHEEL, Remote, wait
 from hactl.errors import CommandFailed, HaError
 from hactl.protocol.client import call
-from hactl.protocol.rolling import lost_redundancy, obstacle, order
+from hactl.protocol.rolling import lagging_leg, obstacle, order
 from hactl.protocol.status import ClusterStatus, GetStatus
 
 OLDEST_RELEASE, OLDEST_LABEL_FORMAT = "0.5.0", 12
@@ -72,7 +72,7 @@ def upgrade(package: Path | None, check: bool) -> None:
             host.install(package)
             installed = True
             click.echo(f"  {name} has hactl {version} now")
-        wait(here, lambda now: obstacle(now, "") or lost_redundancy(now, state))
+        wait(here, lambda now: obstacle(now, "") or lagging_leg(now))
     except CommandFailed:
         raise
     except HaError as wrong:

@@ -175,14 +175,23 @@ def test_all_nodes_are_upgraded_and_a_drained_one_is_not_resumed(daemon, host, t
     assert done.output.endswith("All nodes are ready or still drained (n3).\n")
 
 
-@pytest.mark.parametrize(("before", "code"), [(["n1", "n2"], 3), (["n1"], 0)])
-def test_an_upgrade_is_not_over_before_the_mirrors_are_as_complete_as_they_were(daemon, host, tmp_path, before, code):
-    [shown] = daemon["status"]["result"]["volumes"]
-    shown["data_on"] = before
-    host.install.side_effect = lambda package: shown.update(data_on=["n1"])
+@pytest.mark.parametrize(
+    ("legs", "code"),
+    [
+        (["complete", "stale"], 3),
+        (["complete", "copying"], 3),
+        (["complete", "blank"], 0),
+        (["complete", "witness"], 0),
+        (["complete", "stale", "complete"], 0),
+    ],
+)
+def test_even_a_repeated_upgrade_is_not_over_while_a_dropped_leg_leaves_one_copy(daemon, host, tmp_path, legs, code):
+    [shown], states = daemon["status"]["result"]["volumes"], dict(zip(("n1", "n2", "n3"), legs, strict=False))
+    shown["disks"] = [{"wwid": name, "node": name, "state": each, "reachable": True} for name, each in states.items()]
+    shown["data_on"] = [name for name, each in states.items() if each == "complete"]
     done = run("upgrade", build_package(tmp_path))
     assert (done.exit_code, host.install.call_count) == (code, 3)
-    assert ("the mirror of volume v1 is not complete" in done.output) == bool(code)
+    assert ("the leg of volume v1 on n2 has not caught up" in done.output) == bool(code)
 
 
 @pytest.mark.parametrize(
