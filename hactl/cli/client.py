@@ -16,6 +16,8 @@ from hactl.errors import Exit as Exit
 
 T = TypeVar("T")
 POLL_S, SLOW_POLL_S = 0.1, 1.0
+POLL_REST_FACTOR = 20
+"""Polling takes CPU time from hactld, for which clients may be waiting. A slow reply is therefore asked for rarely."""
 
 
 class HasName(Protocol):
@@ -108,14 +110,16 @@ def wait_until(
 ) -> T:
     """Polls until `done`, and prints each state before the final one. The caller prints the result.
 
-    The timeout counts from `began`, or from now. Polling takes CPU time from hactld, so it is rare where `slowly`."""
+    The timeout counts from `began`, or from now. Polling is rare where `slowly`."""
     began = time.monotonic() if began is None else began
     while True:
+        asked = time.monotonic()
         state = read()
+        rest_s = min(max(POLL_S, POLL_REST_FACTOR * (time.monotonic() - asked)), SLOW_POLL_S)
         if done(state):
             return state
         text = show(state)
         progress(text)
         if time.monotonic() - began > timeout_s:
             fail(f"{what}: not done after {timeout_s:g} s: {text}. {hint(state)}", Exit.UNKNOWN)
-        time.sleep(SLOW_POLL_S if slowly(state) else POLL_S)
+        time.sleep(SLOW_POLL_S if slowly(state) else rest_s)

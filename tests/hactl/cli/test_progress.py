@@ -91,6 +91,14 @@ def test_the_time_does_not_restart_within_a_command():
     assert len(times) == 4 and times == sorted(set(times))
 
 
+@pytest.mark.parametrize(("reply_s", "rest_s"), [(0.001, 0.1), (0.02, 0.4), (3, 1)])
+def test_a_slow_reply_is_asked_for_less_often(monkeypatch, reply_s, rest_s):
+    rests = []
+    monkeypatch.setattr(client, "time", SimpleNamespace(monotonic=count(0, reply_s).__next__, sleep=rests.append))
+    assert CliRunner().invoke(wait_twice).exit_code == 0
+    assert rests == pytest.approx([rest_s] * 4)
+
+
 def test_steps_stay_out_of_json_output(capsys):
     wait_twice(["--json"], standalone_mode=False)
     printed = capsys.readouterr()
