@@ -207,7 +207,11 @@ class FileSystem(MountPoint):
         if self.mounted() is Mounted.OURS:
             self._sync()
 
+    @property
+    def can_seal(self) -> bool:
+        """LVM, md and the snapshot layer have metadata of their own, which is settled only by their disassembly."""
+        return not (self.stack.kind or self.spec.pool_uuid)
+
     def seal(self) -> bool:
-        """Returns whether another node may mount the volume before the unmount here. LVM, md and the snapshot layer
-        have metadata of their own, which is settled only when they are disassembled."""
-        return not (self.stack.kind or self.spec.pool_uuid) and super().seal()
+        """Returns whether another node may mount the volume before the unmount here."""
+        return self.can_seal and super().seal()

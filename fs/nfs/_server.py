@@ -312,8 +312,10 @@ class NfsServer:
         self._notices.close()
         self.exports.withdraw()
 
-    def stop_tracking(self) -> None:
-        self.tracker.stop()
+    def stop_tracking(self, *, keep_idle: bool = False) -> None:
+        """With `keep_idle`, a recorder that writes nothing more may stay, and the call must be repeated without it."""
+        if not (keep_idle and self.tracker.is_idle()):
+            self.tracker.stop()
         _exportd.flush()  # The recorder may have written an entry since nfsd stopped.
 
     def close(self) -> None:

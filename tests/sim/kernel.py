@@ -546,8 +546,11 @@ class SimVolumeService(FakeService):
         self._work(1, 10)
         self._kernel.exported.discard(self._name)
 
-    def stop_tracking(self) -> None:
-        self._kernel.tracked.discard(self._name)
+    can_seal = True
+
+    def stop_tracking(self, *, keep_idle: bool = False) -> None:
+        if not keep_idle:
+            self._kernel.tracked.discard(self._name)
 
     def seal(self) -> bool:
         """Sometimes it fails, as it always does for LVM."""
@@ -564,6 +567,8 @@ class SimVolumeService(FakeService):
             return
         if self._name in kernel.exported:
             raise Busy(self._name, "nfsd still uses it", "stop nfsd")
+        if self._name in kernel.tracked:
+            raise Busy(self._name, "the recorder still has its disk open", "stop the recorder")
         waited = 0.0
         while mount.queued and not mount.broken and not force:
             if waited >= UNMOUNT_PATIENCE_MS:

@@ -98,6 +98,12 @@ class Tracker(VolumeProcess):
             return Tracking.ATTACHED
         return Tracking.READY if str(self.pipefs / "nfsd") in files else Tracking.STARTING
 
+    def is_idle(self) -> bool:
+        """Whether it has closed the pipe of a stopped nfsd. It then writes nothing until another nfsd starts."""
+        pid, pipe = self.pid(), str(self.pipefs / "nfsd/cld")
+        files = _open_files(pid) if pid is not None else set()
+        return str(self.pipefs / "nfsd") in files and files.isdisjoint((pipe, f"{pipe} (deleted)"))
+
     def outdated(self) -> bool:
         """Whether the running process lacks one of the options, as one of 0.5.0 does, which has no relay."""
         pid = self.pid()

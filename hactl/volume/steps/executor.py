@@ -182,7 +182,7 @@ class Executor(BlockingCalls):
             case VolumeStep.UNEXPORT:
                 await self.timed(run.step, lambda service: service.nfs.stop_nfsd())
             case VolumeStep.UNTRACK:
-                await self.timed(run.step, lambda service: service.nfs.stop_tracking())
+                await self.timed(run.step, self._untrack)
             case VolumeStep.SEAL:
                 await self.finish_long_calls()
                 with self.timeline.time(run.step):
@@ -417,7 +417,12 @@ class Executor(BlockingCalls):
             service.legacy_records.remove_source()
         self.timeline.add("replay" if "replay" in note else "mount", prepared_s, note)
 
+    def _untrack(self, service: VolumeService) -> None:
+        """If possible, clients do not wait until the recorder's process has ended."""
+        service.nfs.stop_tracking(keep_idle=self.disk.seals_in_place(service.file_system))
+
     def _unmount(self, service: VolumeService, *, force: bool) -> bool:
+        service.nfs.stop_tracking()
         force = force or service.file_system.damaged()
         try:
             service.file_system.deactivate(force=force)

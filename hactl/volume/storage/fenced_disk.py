@@ -238,6 +238,10 @@ class FencedDisk:
     def end_background_io(self) -> None:
         """Precedes an orderly departure, each of whose writes would wait for that I/O."""
 
+    def seals_in_place(self, file_system: FileSystem) -> bool:
+        """Whether `seal` leaves the mount and the devices as they are, so that a process may keep the disk open."""
+        return file_system.can_seal
+
     def seal(self, file_system: FileSystem) -> bool:
         """Ends this node's writes in a planned move. Returns False if the next owner must wait for `forget`."""
         return not self.writes_after_unmount and file_system.seal()

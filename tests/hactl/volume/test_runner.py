@@ -171,8 +171,14 @@ class Ports(FakeService):
     def stop_nfsd(self) -> None:
         self._call("stop-export")
 
-    def stop_tracking(self) -> None:
-        self._call("stop-tracking")
+    in_place = False
+
+    def seals_in_place(self, file_system):
+        return self.in_place
+
+    def stop_tracking(self, keep_idle=False):
+        if not keep_idle and self.calls[-1:] != ["stop-tracking"]:
+            self._call("stop-tracking")
 
     def end_background_io(self):
         self.is_quiet = True
@@ -293,6 +299,23 @@ def test_a_move_is_reported_before_the_unmount_unless_the_label_must_still_be_wr
         assert "unexport" in released[0] and ("unmount" in released[0]) is writes_later and timeline.sealed
 
     asyncio.run(go())
+
+
+@pytest.mark.parametrize(("in_place", "order"), [(True, ["seal", "stop-tracking"]), (False, ["stop-tracking", "seal"])])
+def test_a_move_waits_for_the_end_of_the_recorder_only_if_the_seal_needs_its_disk(in_place, order, monkeypatch):
+    async def go():
+        rig.runtime.feed(LeaseChanged(held=True))
+        rig.assign(1)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
+        rig.assign(2, mine=False)
+        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
+
+    monkeypatch.setattr("hactl.volume.steps.executor.SEALED_REST_S", 0)
+    rig = Rig()
+    rig.ports.in_place = in_place
+    asyncio.run(go())
+    calls = dict.fromkeys(call for call in rig.ports.calls if call in {*order, "force-unmount"})
+    assert list(calls) == [*order, "force-unmount"]
 
 
 @pytest.mark.parametrize("sealed", [True, False])

@@ -277,6 +277,9 @@ class MirroredDisk(FencedDisk):
         with suppress(HandleLost, OSError):
             self.comparisons.end()
 
+    def seals_in_place(self, file_system: FileSystem) -> bool:
+        return False
+
     def seal(self, file_system: FileSystem) -> bool:
         """md writes its bitmap until it is stopped, and that requires an unmount."""
         file_system.deactivate(force=file_system.damaged())

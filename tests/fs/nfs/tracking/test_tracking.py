@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 
 import pytest
@@ -43,6 +45,22 @@ def test_the_next_hactld_finds_what_the_last_one_started(tmp_path: Path, room: R
     assert after.read() == SOME
     after.stop()
     assert first.state() is after.state() is Tracking.ABSENT
+
+
+def test_the_process_is_idle_only_after_it_has_closed_the_pipe_of_nfsd(tmp_path, room):
+    made, pipe = tracker(tmp_path, room), tmp_path / "pipefs/nfsd/cld"
+    assert not made.is_idle()
+    made.start()
+    made.wait_ready()
+    assert made.is_idle()
+    os.mkfifo(pipe)
+    made.wait_ready(Tracking.ATTACHED)
+    assert not made.is_idle()
+    made.send(signal.SIGSTOP)
+    pipe.unlink()
+    assert not made.is_idle(), "it has not noticed the end of nfsd, and may still write"
+    made.send(signal.SIGKILL)
+    made.stop()
 
 
 def test_a_process_with_other_options_counts_as_outdated(tmp_path: Path, room: Room) -> None:
