@@ -360,6 +360,24 @@ def test_a_sealed_file_system_is_clean_and_its_unmount_writes_nothing(lab, fresh
     assert old.node.sh(written) == before != "0"
 
 
+def test_the_recorder_of_a_stopped_nfsd_prevents_no_seal_and_writes_nothing_more(fresh):
+    old = fresh("ext4")()
+    old.take()
+    for step in ("shut", "remove_address", "stop_nfsd"):
+        old.do(step)
+    descriptors = "ls -l /proc/$(pgrep -x hactl-recorder)/fd"
+    wait_until(lambda: "nfsd/cld" not in old.node.sh(descriptors), "the recorder to close the pipe", 20)
+    written = "xargs < /sys/class/block/sda1/stat | cut -d ' ' -f 7"
+    before = old.node.sh(written)
+    old.do("stop_tracking", **{"with": {"keep_idle": True}})
+    assert old.do("seal") is True
+    assert old.do("observe")["tracking"] == "ready"
+    old.do("stop_tracking")
+    old.do("unmount", **{"with": {"force": True}})
+    assert old.do("observe")["tracking"] == "absent"
+    assert old.node.sh(written) == before != "0"
+
+
 @pytest.mark.parametrize("fstype", ["ext4", "xfs"])
 def test_the_journal_is_emptied_after_a_restart_and_a_freeze(fresh: Callable[[str], Start], fstype: str) -> None:
     """Without hactl, ext4 would keep these transactions indefinitely, and XFS for 30 s."""

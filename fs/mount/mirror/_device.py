@@ -94,7 +94,7 @@ class MirrorDevice:
         suspect: str | None = None,
         near: Collection[str] = (),
     ) -> None:
-        """From the complete legs, which the caller has fenced. It reads the `near` ones, and no `suspect` one."""
+        """From the complete, fenced legs. It reads no `suspect` one, and prefers the `near` ones if all are equal."""
         if self.assembled():
             return
         _udev.pause()

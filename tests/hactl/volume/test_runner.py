@@ -301,19 +301,20 @@ def test_a_move_is_reported_before_the_unmount_unless_the_label_must_still_be_wr
     asyncio.run(go())
 
 
+async def serve_and_leave(rig):
+    rig.runtime.feed(LeaseChanged(held=True))
+    rig.assign(1)
+    await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
+    rig.assign(2, mine=False)
+    await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
+
+
 @pytest.mark.parametrize(("in_place", "order"), [(True, ["seal", "stop-tracking"]), (False, ["stop-tracking", "seal"])])
 def test_a_move_waits_for_the_end_of_the_recorder_only_if_the_seal_needs_its_disk(in_place, order, monkeypatch):
-    async def go():
-        rig.runtime.feed(LeaseChanged(held=True))
-        rig.assign(1)
-        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
-        rig.assign(2, mine=False)
-        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
-
     monkeypatch.setattr("hactl.volume.steps.executor.SEALED_REST_S", 0)
     rig = Rig()
     rig.ports.in_place = in_place
-    asyncio.run(go())
+    asyncio.run(serve_and_leave(rig))
     calls = dict.fromkeys(call for call in rig.ports.calls if call in {*order, "force-unmount"})
     assert list(calls) == [*order, "force-unmount"]
 
@@ -328,17 +329,10 @@ def test_the_unmount_is_put_off_only_if_the_next_primary_does_not_wait_for_it(se
         else:
             await sleep(seconds)
 
-    async def go():
-        rig.runtime.feed(LeaseChanged(held=True))
-        rig.assign(1)
-        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.SERVING)
-        rig.assign(2, mine=False)
-        await rig.until(lambda: rig.runtime.machine.phase is VolumePhase.STANDBY)
-
     monkeypatch.setattr("hactl.volume.steps.executor.SEALED_REST_S", rest_s)
     monkeypatch.setattr(asyncio, "sleep", noting_the_rest)
     rig.ports.seal = lambda _: sealed
-    asyncio.run(go())
+    asyncio.run(serve_and_leave(rig))
     calls = [call for call in rig.ports.calls if call in {"holding", "rest", "unmount", "force-unmount"}]
     assert calls == (["rest", "force-unmount"] if sealed else ["unmount"]) and rig.ports.is_quiet
 
