@@ -70,11 +70,17 @@ def test_no_acknowledged_write_is_lost(kernel, tmp_path):
 
 
 def test_the_lab_catches_a_target_that_offers_fua_and_ignores_it():
-    plant = """sed -i -E '/"emulate_fua_write"/s/"0"/"1"/' "$1"/*.py && sync"""
+    """The merger would hide that bug, because it replaces FUA with a flush."""
+    plant = """
+        set -e; cd "$1"
+        sed -i -E '/"emulate_fua_write"/s/"0"/"1"/' hactl/local_disks/*.py
+        echo 'Merger.insert = lambda *_: None' >>fs/mount/mirror/_merger.py
+        sync
+    """
     with served_lab("nofua", "localcache") as lab:
         servers = [lab.hosts["n1"], lab.hosts["n2"]]
         for host in servers:
-            host.sh(plant, f"{MODULES_DIR}/hactl/local_disks")
+            host.sh(plant, MODULES_DIR)
         in_parallel(lambda host: host.power.off(), servers)
         serve(lab, print)
         assert "1" in servers[0].sh("cat /sys/block/sd*/queue/fua")
