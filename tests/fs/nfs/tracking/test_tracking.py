@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from pathlib import Path
 
@@ -53,11 +52,13 @@ def test_the_process_is_idle_only_after_it_has_closed_the_pipe_of_nfsd(tmp_path,
     made.start()
     made.wait_ready()
     assert made.is_idle()
-    os.mkfifo(pipe)
+    (tmp_path / "nfsd/clients").mkdir(parents=True)
+    pipe.touch()  # An empty FIFO would report EAGAIN, after which the recorder closes it and opens it again.
     made.wait_ready(Tracking.ATTACHED)
     assert not made.is_idle()
     made.send(signal.SIGSTOP)
     pipe.unlink()
+    assert made.pid() is not None
     assert not made.is_idle(), "it has not noticed the end of nfsd, and may still write"
     made.send(signal.SIGKILL)
     made.stop()
