@@ -59,7 +59,9 @@ def obstacle(state: ClusterStatus, name: str) -> str:
 def lagging_leg(state: ClusterStatus) -> str:
     """The restart of a server's daemons drops its legs. Names one that has left its volume with a single copy."""
     for volume in state.volumes:
-        for disk in volume.disks if volume.wanted == Wanted.STARTED and len(volume.data_on) < 2 else ():
+        if volume.wanted != Wanted.STARTED or len(volume.data_on) > 1:
+            continue
+        for disk in volume.disks:
             if disk.node and disk.node not in volume.data_on and disk.state not in ("witness", "blank"):
                 return f"the leg of volume {volume.name} on {disk.node} has not caught up"
     return ""
